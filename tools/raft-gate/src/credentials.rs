@@ -10,7 +10,6 @@ use std::sync::OnceLock;
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use log::{error, info, warn};
 use raft_client::ClientAuth;
 use raft_client::tls::{ServerCertificate, Validity};
 use raft_ops::config::{self, CertificateNames, LoadedConfig, Overrides};
@@ -88,7 +87,7 @@ impl GateCredentials {
                 let warnings = credentials.expiry_warnings();
                 for detail in warnings.iter().filter(|warning| !logged_warnings.contains(*warning))
                 {
-                    warn!(detail; "certificate_ends");
+                    gate_event!(CertificateEnds; detail);
                 }
                 logged_warnings = warnings;
                 // The read times out when the next check is due. Several signals cause one reload.
@@ -126,15 +125,16 @@ impl GateCredentials {
             certificate_error.map(|error| error.to_string()),
         ];
         if errors.iter().all(Option::is_none) {
-            info!(detail = "the certificates and the token were read again"; "reloaded");
+            gate_event!(Reloaded; detail = "the certificates and the token were read again");
         }
         for error in errors.into_iter().flatten() {
-            error!(reason = format!("{error}; what was loaded earlier stays in use"); "not_reloaded");
+            gate_event!(NotReloaded;
+                reason = format!("{error}; what was loaded earlier stays in use"));
         }
         if needs_restart == Ok(true) {
             let reason =
                 "raft.ini has changed, but only NodeNames can be reloaded: restart the gate";
-            warn!(reason; "not_reloaded");
+            gate_event!(NotReloaded, level: log::Level::Warn; reason);
         }
     }
 }

@@ -4,6 +4,14 @@
 //! not a stable API: any version may change it.
 #![doc(hidden)]
 
+/// Logs a [`GateLogEvent`](raft_model::events::GateLogEvent), with the calling module as its target.
+macro_rules! gate_event {
+    ($event:ident $($rest:tt)*) => {
+        raft_model::log_event!(raft_model::events::GateLogEvent::$event,
+            target: module_path!() $($rest)*)
+    };
+}
+
 mod audit;
 mod cli;
 mod cluster;

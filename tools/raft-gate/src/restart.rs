@@ -62,7 +62,7 @@ impl RestartHandle {
                     Ok(()) => return is_requested.store(true, Ordering::Relaxed),
                     Err(error) => {
                         let detail = "the gate keeps serving as before";
-                        log::error!(reason:% = error, detail; "not_restarted");
+                        gate_event!(NotRestarted; reason:% = error, detail);
                     }
                 }
             }

@@ -414,7 +414,7 @@ impl Server {
     /// Disconnects a client that would harm other clients.
     fn evict_client(&mut self, slot: usize, reason: &str) {
         let address = self.gate.clients[slot].address.as_str();
-        log::warn!(client = address, reason; "client_expelled");
+        gate_event!(ClientExpelled; client = address, reason);
         self.close_client(slot, None);
     }
 
@@ -536,7 +536,7 @@ impl Server {
             if let Some(reason) = handshake_error.filter(|_| !is_throttled) {
                 self.handshake_error_logged_at = Some(now);
                 let client = self.gate.clients[slot].address.as_str();
-                log::warn!(client, reason; "handshake_failed");
+                gate_event!(HandshakeFailed; client, reason);
             }
             match error {
                 None if self.stopping_since.is_some() => {

@@ -6,7 +6,6 @@ use std::os::unix::net::UnixListener;
 use std::path::Path;
 
 use listenfd::ListenFd;
-use log::info;
 use raft_ops::config::GateConfig;
 use socket2::SockRef;
 
@@ -130,7 +129,7 @@ fn listen_for_etcd(
     match listen_tcp(address, "--etcd") {
         Err(ExitReason::Listen { error, .. }) if serves_redis && !is_requested => {
             let detail = "etcd clients aren't served; --etcd chooses another address, or off";
-            info!(etcd:% = address, reason:% = error, detail; "etcd_off");
+            gate_event!(EtcdOff; etcd:% = address, reason:% = error, detail);
             Ok(None)
         }
         listener => listener.map(Some),

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use clap::{CommandFactory, Parser};
 use listeners::{InheritedSockets, Listeners};
-use log::{Level, LevelFilter, info, warn};
+use log::{Level, LevelFilter};
 use raft_client::tls::ServerCertificate;
 use raft_client::{ClientAuth, Options};
 use raft_gate_args::GateArgs;
@@ -255,7 +255,7 @@ fn serve(
     let server = server.map_err(|error| ExitReason::System { action: "wait for events", error })?;
     log_start(&options, [redis_address, etcd_address, sentinel_listen_address], &gate_config);
     if let Some(detail) = fd_warning {
-        warn!(detail; "few_descriptors");
+        gate_event!(FewDescriptors; detail);
     }
     cluster::spawn_prober(cluster, options, auth, gate_config.require_login)?;
     let result = server.run();
@@ -342,9 +342,9 @@ fn log_start(
     let redis_label = format_address(redis);
     let etcd_label = format_address(etcd);
     if let Some(sentinel) = sentinel {
-        info!(sentinel:%; "sentinel_listens");
+        gate_event!(SentinelListens; sentinel:%);
     }
-    info!(redis = redis_label, etcd = etcd_label, cluster, nodes = nodes.join(","); "serving");
+    gate_event!(Serving; redis = redis_label, etcd = etcd_label, cluster, nodes = nodes.join(","));
     let detail = match (gate_config.require_login, gate_config.certificate.is_some()) {
         (true, true) => return,
         (true, false) => {
@@ -361,10 +361,10 @@ fn log_start(
         address.is_some_and(|address| is_externally_reachable(address.ip()))
     };
     if is_exposed(redis) {
-        warn!(redis = redis_label, detail; "open_to_others");
+        gate_event!(OpenToOthers; redis = redis_label, detail);
     }
     if is_exposed(etcd) {
-        warn!(etcd = etcd_label, detail; "open_to_others");
+        gate_event!(OpenToOthers; etcd = etcd_label, detail);
     }
 }
 

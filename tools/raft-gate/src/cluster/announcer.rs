@@ -172,7 +172,7 @@ impl Announcer {
 
     fn become_standalone(&mut self, reason: &str) {
         if !self.is_standalone {
-            log::warn!(reason; "sentinel_alone");
+            gate_event!(SentinelAlone; reason);
         }
         self.known_gates = vec![self.announcement.gate.clone()];
         self.is_standalone = true;

@@ -3,7 +3,6 @@
 
 use std::time::{Duration, Instant};
 
-use log::warn;
 use raft_client::{Client, ClientError};
 use raft_wire::{AdminRequest, IntendedAction};
 
@@ -29,7 +28,7 @@ impl AdminCheck {
             let detail = "clients that don't log in act as this admin, and may read and change all \
                           keys. Use --require-login, or give the gate a user of its own with \
                           --cert or --token-file";
-            warn!(user, detail; "anonymous_admin");
+            gate_event!(AnonymousAdmin; user, detail);
         }
         self.reported_admin = admin;
     }

@@ -4,7 +4,6 @@
 //! detector logs `cluster_emptied` if the Raft log has become shorter, and `cluster_replaced` if
 //! only a different cluster responds.
 
-use log::error;
 use raft_client::{ClientError, RejectionReason};
 use raft_model::Index;
 use raft_wire::HelloRejection;
@@ -34,7 +33,8 @@ impl DataLossDetector {
     pub(super) fn on_probe_success(&mut self, last_read_index: Index) {
         if last_read_index < self.last_read_index {
             let before = self.last_read_index.0;
-            error!(index = last_read_index.0, before, detail = CLUSTER_EMPTIED_DETAIL; "cluster_emptied");
+            gate_event!(ClusterEmptied; index = last_read_index.0, before,
+                detail = CLUSTER_EMPTIED_DETAIL);
         }
         *self = DataLossDetector { last_read_index, is_replaced: false };
     }
@@ -47,7 +47,7 @@ impl DataLossDetector {
                 &rejection.reason
             && !self.is_replaced
         {
-            error!(reason = text, detail = CLUSTER_REPLACED_DETAIL; "cluster_replaced");
+            gate_event!(ClusterReplaced; reason = text, detail = CLUSTER_REPLACED_DETAIL);
             self.is_replaced = true;
         }
     }

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use log::{info, warn};
 use raft_client::{Client, ClientAuth, ClientError, Options};
 use raft_model::Configuration;
 use raft_state::kv::FEATURE_LEVEL;
@@ -148,7 +147,7 @@ impl Prober {
         if let Err(error) = self.cluster.health.check_writable()
             && self.last_logged != Some(Availability::Unavailable)
         {
-            warn!(reason:% = error; "cluster_waits");
+            gate_event!(ClusterWaits; reason:% = error);
             self.last_logged = Some(Availability::Unavailable);
         }
     }
@@ -165,13 +164,13 @@ impl Prober {
         }
         self.last_logged = Some(availability);
         if availability == Availability::Outdated {
-            warn!(name, level, needed, detail = UPGRADE_HINT; "cluster_outdated");
+            gate_event!(ClusterOutdated; name, level, needed, detail = UPGRADE_HINT);
         } else {
-            info!(name, level; "cluster_serves");
+            gate_event!(ClusterServes; name, level);
         }
         if let Some(expected) = self.expected_name.as_deref().filter(|expected| *expected != name) {
             let detail = "the nodes belong to another cluster than the one that raft.ini names";
-            warn!(name, expected, detail; "other_cluster");
+            gate_event!(OtherCluster; name, expected, detail);
         }
     }
 

@@ -5,7 +5,6 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::Instant;
 
-use log::warn;
 use raft_client::{Client, ClientAuth, Options};
 
 /// The credentials of a session's user, and the session's name.
@@ -34,7 +33,7 @@ fn close_within_timeout(options: &Options, sessions: &[UserSession]) {
         let mut names = user_sessions.iter().map(|(_, name)| name);
         if let Err(error) = names.try_for_each(|name| client.end_session(name).map(drop)) {
             let detail = "the cluster closes the sessions after their idle timeout";
-            warn!(reason:% = error, detail; "sessions_left");
+            gate_event!(SessionsLeft; reason:% = error, detail);
             if Instant::now() >= deadline {
                 return;
             }

@@ -76,7 +76,7 @@ impl CallContext {
             // The client gets no reason, but the operator needs one.
             static DENIAL_LOG_LIMIT: LogRateLimit = LogRateLimit::new();
             if DENIAL_LOG_LIMIT.try_acquire() {
-                log::warn!(user = &**user, reason; "certificate_denied");
+                gate_event!(CertificateDenied; user = &**user, reason);
             }
             return PERMISSION_DENIED;
         }

@@ -22,7 +22,6 @@ use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
 
-use log::warn;
 use raft_client::tls::ServerCertificate;
 use raft_client::{ClientAuth, Options};
 use raft_ops::config;
@@ -207,7 +206,7 @@ impl ServerState {
                 Ok(()) => {}
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {
-                    warn!(reason:% = error; "accept_failed");
+                    gate_event!(AcceptFailed; reason:% = error);
                     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }

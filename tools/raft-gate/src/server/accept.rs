@@ -42,7 +42,7 @@ impl Server {
             .is_none_or(|logged_at| now.since(logged_at) >= ERROR_LOG_INTERVAL)
         {
             self.accept_error_logged_at = Some(now);
-            log::warn!(reason:% = error; "accept_failed");
+            gate_event!(AcceptFailed; reason:% = error);
         }
     }
 

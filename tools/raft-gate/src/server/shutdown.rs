@@ -53,7 +53,7 @@ impl Server {
     fn start_shutdown(&mut self, now: ClockReading) {
         self.signalled_at = Some(now.time);
         self.restart = None;
-        log::info!(clients = self.gate.clients.len(); "stopping");
+        gate_event!(Stopping; clients = self.gate.clients.len());
         self.service_manager.notify_stopping();
         self.announce_departure(GateAnnouncement::STOPPING_MASTER);
         // The kernel has already accepted some connections, and their clients may have sent
@@ -78,7 +78,7 @@ impl Server {
         }
         match self.restarting_since {
             None => {
-                log::info!(clients = self.gate.clients.len(); "restarting");
+                gate_event!(Restarting; clients = self.gate.clients.len());
                 self.service_manager.notify_reloading();
                 self.etcd.iter().for_each(EtcdServer::stop_accepting);
                 self.restarting_since = Some(now.time);

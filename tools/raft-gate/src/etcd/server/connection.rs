@@ -22,7 +22,6 @@ use hyper::service::service_fn;
 use hyper::{Method, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
-use log::warn;
 use raft_client::tls::TlsError;
 use raft_model::AuditKind;
 use tokio::net::TcpStream;
@@ -113,7 +112,7 @@ impl ClientConnection {
     pub(super) fn abort(&self, cause: &io::Error) {
         if self.shared.connection_log_limit.try_acquire() {
             let reason = format!("a node didn't finish a large range response: {cause}");
-            warn!(client:% = self.client_addr, reason; "connection_failed");
+            gate_event!(ConnectionFailed; client:% = self.client_addr, reason);
         }
         self.close_signal.notify_one();
     }
@@ -176,12 +175,12 @@ pub(super) async fn serve(
         result = serve_requests(&conn, socket) => {
             let Some(reason) = result.err().and_then(|error| reason_to_log(&*error)) else { return };
             if conn.shared.connection_log_limit.try_acquire() {
-                warn!(client:%, reason; "connection_failed");
+                gate_event!(ConnectionFailed; client:%, reason);
             }
         }
         () = conn.wait_for_exceeded_time_limit() => {
             let reason = "it doesn't finish a request, or doesn't read a response";
-            warn!(client:%, reason; "client_expelled");
+            gate_event!(ClientExpelled; client:%, reason);
         }
         () = conn.close_signal.notified() => {}
         () = sleep(REJECTION_TIMEOUT), if is_rejected => {}
@@ -194,7 +193,7 @@ fn log_failed_handshake(shared: &ServerState, client: SocketAddr, reason: &TlsEr
         audit::record_denial(AuditKind::Login, "", &client.to_string(), reason);
     }
     if shared.handshake_log_limit.try_acquire() {
-        warn!(client:%, reason:%; "handshake_failed");
+        gate_event!(HandshakeFailed; client:%, reason:%);
     }
 }
 

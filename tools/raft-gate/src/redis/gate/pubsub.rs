@@ -208,7 +208,7 @@ impl Client {
     pub(super) fn kill(&mut self, reason: &str) {
         if !self.is_killed {
             self.is_killed = true;
-            log::warn!(client = self.address.as_str(), reason; "client_expelled");
+            gate_event!(ClientExpelled; client = self.address.as_str(), reason);
         }
     }
 }

@@ -118,7 +118,7 @@ impl Gate {
             return self.queue_local_reply(slot, request, reply);
         }
         if let Request::Malformed(error) = &request {
-            log::debug!(client = client.address.as_str(), reason:% = error; "protocol_error");
+            gate_event!(ProtocolError; client = client.address.as_str(), reason:% = error);
             client.is_closing = true;
         }
         self.counters.errors += u64::from(matches!(reply, Reply::Error(_)));

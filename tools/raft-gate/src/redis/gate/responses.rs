@@ -35,7 +35,7 @@ pub(super) fn is_script_log_enabled() -> bool {
 fn log_script_line(line: &[u8]) {
     let line = String::from_utf8_lossy(line);
     let (level, text) = line.split_once(' ').unwrap_or_default();
-    log::debug!(level, text = text.trim_end(); "script_log");
+    gate_event!(ScriptLog; level, text = text.trim_end());
 }
 
 /// Whether a rejection was caused by a full disk. Nodes use the same code when they merely have no

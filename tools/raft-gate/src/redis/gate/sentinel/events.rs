@@ -48,7 +48,7 @@ impl Gate {
         self.is_roster_stale = false;
         let old_roster = std::mem::replace(&mut self.roster, gates.to_vec());
         if let Some(from) = old_roster.first().filter(|from| from.data != master.data) {
-            log::info!(host = master.data.host, port = master.data.port; "master_switched");
+            gate_event!(MasterSwitched; host = master.data.host, port = master.data.port);
             self.publish_event(&SentinelEvent::MasterSwitched { from }, master);
         }
         for gate in missing_from(&old_roster, gates) {

@@ -21,7 +21,7 @@ impl Gate {
         let client_ids: Vec<ClientId> =
             clients.filter(|client| self.can_fail_over(client)).map(|client| client.id).collect();
         if !client_ids.is_empty() {
-            log::info!(clients = client_ids.len(), reason:% = cause; "clients_dismissed");
+            gate_event!(ClientsDismissed; clients = client_ids.len(), reason:% = cause);
         }
         for id in client_ids {
             self.force_reconnect(id);

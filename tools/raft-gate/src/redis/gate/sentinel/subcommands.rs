@@ -74,7 +74,7 @@ impl Gate {
             let detail =
                 "the client will miss fail-overs: add its master name to SentinelNames in [Gate]";
             let (client, name) = (client.address.as_str(), truncate_for_error(name));
-            log::warn!(client, name = name.as_str(), detail; "sentinel_name_unknown");
+            gate_event!(SentinelNameUnknown; client, name = name.as_str(), detail);
         }
     }
 
