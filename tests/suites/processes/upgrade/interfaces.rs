@@ -79,7 +79,7 @@ fn documented_names<'a>(page: &'a str, heading: &str) -> BTreeSet<&'a str> {
     cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect()
 }
 
-/// The tidy suite checks that the programs log the events that the current docs list.
+/// The tidy suite checks that the current docs list the events that the programs define.
 #[test]
 #[ignore = "needs the git history"]
 fn node_and_gate_events_keep_their_names() {

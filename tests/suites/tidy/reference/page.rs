@@ -23,15 +23,16 @@ pub(super) fn name_rows(names: impl IntoIterator<Item = String>) -> Rows {
     names.into_iter().map(|name| (name, Vec::new())).collect()
 }
 
-/// Asserts that the tables below each heading, up to the next heading of that level, have exactly
-/// the given rows, and that no cell is empty.
+/// Asserts that the tables below each heading, up to the next heading of that or a higher level,
+/// have exactly the given rows, and that no cell is empty.
 pub(super) fn check_tables(page: &str, sections: Vec<(&str, Rows)>) {
     let mut text = fs::read_to_string(page_path(page)).expect(page);
     let mut violations = Vec::new();
     for (heading, rows) in sections {
         let (level, _) = heading.split_once(' ').expect("a heading starts with its level");
         let start = text.find(&format!("{heading}\n")).expect(heading);
-        let length = text[start..].find(&format!("\n{level} "));
+        let find_heading = |depth| text[start..].find(&format!("\n{} ", &level[..depth]));
+        let length = (1..=level.len()).filter_map(find_heading).min();
         let range = start..length.map_or(text.len(), |length| start + length);
         let section = regenerate(&text[range.clone()], rows, &mut violations);
         text.replace_range(range, &section);
