@@ -116,7 +116,7 @@ pub use directory::layout::MACHINE_DIRECTORY;
 pub use directory::options::{OpenOptions, SyncMode};
 pub use directory::space::DiskSpace;
 pub use disk::file_system::FileSystemType;
-pub use disk::io_cause::{IoCause, NO_FREE_INODES};
+pub use disk::io_cause::{IoCause, NoFreeInodesError};
 pub use disk::mapping::exit_on_sigbus;
 pub use disk::memory::MemoryDisk;
 pub use disk::preallocation::{preallocate, unshare_preallocated_files};

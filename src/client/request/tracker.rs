@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use raft_model::{Index, Term, Time};
 use raft_state::kv::{CommandRejection, Response};
+use raft_wire::released_text::SUSPECTED_CRASH_PREFIX;
 use raft_wire::{HelloRejection, LeaderHint, RejectionCause, RejectionCode, ReplyBody};
 
 use super::ClientRequest;
 use super::call::CallAction;
-use super::outcome::{SUSPECTED_CRASH_PREFIX, UNEXPECTED_RESPONSE};
+use super::outcome::UNEXPECTED_RESPONSE;
 use crate::connection::{ConnectError, ConnectionLostError};
 use crate::routing::leader_finder::{FinderStep, LeaderFinder};
 use crate::session::reopen::SessionDependency;

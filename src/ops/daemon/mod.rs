@@ -37,7 +37,7 @@ pub use log_format::{DETAIL_PREFIX, EventSource, LogFormat, QuotedValue, write_t
 pub use logging::{LogHandle, LogOptions};
 pub use man_pages::{render_man_page, write_man_and_completions};
 pub use panic_context::{explain_apply_panic, with_apply_context};
-pub use readable::{format_nodes, strip_os_error_codes};
+pub use readable::format_nodes;
 pub use recorder::EventRecorder;
 pub use secrets::disable_core_dumps;
 pub use supervised::supervisor_history_id;

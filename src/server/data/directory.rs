@@ -12,7 +12,7 @@ use std::path::{self, Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use raft_consensus::InitialState;
-use raft_model::log_target;
+use raft_model::events::{LogEvent, log_event};
 use raft_model::{
     Boot, BootstrapEntry, ClusterId, Epoch, Incarnation, LogTime, Member, PermissionEntries,
     Provenance, SnapshotId,
@@ -290,9 +290,9 @@ fn finish_pending_quarantine<D: Disk>(
     let quarantine = pending.execute().map_err(storage_error_to_exit)?;
     let detail = describe_quarantine(&quarantine);
     if let Quarantine::Directory(_) = quarantine {
-        log::warn!(target: log_target::NODE, detail; "directory_set_aside");
+        log_event!(LogEvent::DirectorySetAside; detail);
     } else {
-        log::error!(target: log_target::NODE, detail; "entries_set_aside");
+        log_event!(LogEvent::EntriesSetAside; detail);
     }
     Ok(())
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use raft_client::tls::Credentials;
 use raft_model::Member;
+use raft_model::events::LogEvent;
 
 use super::Server;
 use super::parts::phase::NodePhase;
@@ -26,7 +27,7 @@ impl<I: Io> Server<I> {
         if new.config().node_by_id(self.local_id).is_none() {
             let text =
                 format!("raft.ini has no node {} any more; nothing was changed", self.local_id);
-            self.logger.error("not_reloaded", &text);
+            self.logger.log(LogEvent::NotReloaded, &text);
             return false;
         }
         let old = self.settings.clone();
@@ -48,7 +49,7 @@ impl<I: Io> Server<I> {
         if needs_restart {
             detail += "; other changes need a restart";
         }
-        self.logger.info("reloaded", &detail);
+        self.logger.log(LogEvent::Reloaded, &detail);
         self.warn_of_fd_limit();
         self.propagate_settings(&old);
         self.set_credentials(credentials);
@@ -139,12 +140,12 @@ impl<I: Io> Server<I> {
         self.deadlines.set(TimerKind::PermissionsWarning, self.now + PERMISSIONS_WARNING_INTERVAL);
         let detail = "all clients of this node have full access, because it was started with \
              --ignore-permissions: restart it without that flag";
-        self.logger.warn("permissions_ignored", detail);
+        self.logger.log(LogEvent::PermissionsIgnored, detail);
     }
 
     pub(super) fn warn_of_fd_limit(&mut self) {
         if let Some(warning) = &self.settings.fd_warning {
-            self.logger.warn("few_descriptors", warning);
+            self.logger.log(LogEvent::FewDescriptors, warning);
         }
     }
 

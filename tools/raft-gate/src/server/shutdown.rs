@@ -73,7 +73,7 @@ impl Server {
     fn start_shutdown(&mut self, now: ClockReading) {
         self.signalled_at = Some(now.time);
         self.restart = None;
-        log::info!(clients = self.event_loop.gate.clients.len(); "stopping");
+        gate_event!(Stopping; clients = self.event_loop.gate.clients.len());
         self.service_manager.notify_stopping();
         self.announce_departure(GateAnnouncement::STOPPING_MASTER);
         // The kernel has already accepted some connections, and their clients may have sent
@@ -98,7 +98,7 @@ impl Server {
         }
         match self.event_loop.restarting_since {
             None => {
-                log::info!(clients = self.event_loop.gate.clients.len(); "restarting");
+                gate_event!(Restarting; clients = self.event_loop.gate.clients.len());
                 self.service_manager.notify_reloading();
                 self.etcd.iter().for_each(EtcdServer::stop_accepting);
                 self.event_loop.restarting_since = Some(now.time);

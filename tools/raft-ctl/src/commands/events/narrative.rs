@@ -4,13 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raft_model::NodeId;
+use raft_model::events::{LogEvent, RoleChangeReason};
 use serde::Serialize;
 
 use super::Event;
-
-/// The `reason` that a pre-candidate records when it withdraws.
-const REASON_BETTER_CANDIDATE: &str = "another node is the better candidate";
-const REASON_HIGHER_TERM: &str = "heard of a higher term";
 
 /// A node's role, simplified for display.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -97,20 +94,20 @@ pub(super) fn build_rows(events: &[Event]) -> Vec<NarrativeRow<'_>> {
 fn row_for_event(event: &Event, previous_role: Option<DisplayRole>) -> Option<NarrativeRow<'_>> {
     let current_role = previous_role.unwrap_or(DisplayRole::Follower);
     let term = event.term.unwrap_or_default();
-    Some(match event.name.as_str() {
-        "node_started" => {
+    Some(match event.kind()? {
+        LogEvent::NodeStarted => {
             let action = if previous_role.is_some() { "starts again" } else { "starts" };
             NarrativeRow::new(event, DisplayRole::Follower, action.to_owned())
         }
-        "stopped" => NarrativeRow::new(event, DisplayRole::Down, "stops".to_owned()),
+        LogEvent::Stopped => NarrativeRow::new(event, DisplayRole::Down, "stops".to_owned()),
         // A killed node records nothing, so this is the only sign that it is gone.
-        "connection_dropped" => {
+        LogEvent::ConnectionDropped => {
             let peer = event.node_detail("peer")?;
             let action = format!("loses its connection to node {peer}");
             NarrativeRow { lost_peer: Some(peer), ..NarrativeRow::new(event, current_role, action) }
         }
-        "role" => row_for_role_change(event, current_role)?,
-        "voted" => {
+        LogEvent::Role => row_for_role_change(event, current_role)?,
+        LogEvent::Voted => {
             let candidate = event.node_detail("candidate")?;
             let action = format!("votes for node {candidate} in term {term}");
             NarrativeRow {
@@ -118,7 +115,7 @@ fn row_for_event(event: &Event, previous_role: Option<DisplayRole>) -> Option<Na
                 ..NarrativeRow::new(event, current_role, action)
             }
         }
-        "leader" => {
+        LogEvent::Leader => {
             let leader = event.node_detail("leader").filter(|leader| *leader != event.node)?;
             NarrativeRow::new(
                 event,
@@ -132,6 +129,8 @@ fn row_for_event(event: &Event, previous_role: Option<DisplayRole>) -> Option<Na
 
 fn row_for_role_change(event: &Event, previous_role: DisplayRole) -> Option<NarrativeRow<'_>> {
     let term = event.term.unwrap_or_default();
+    let reason =
+        event.detail("reason").and_then(|reason| RoleChangeReason::parse(reason.as_str()?));
     let (role, action) = match event.role.as_deref() {
         Some("pre_candidate") => {
             let next_term = term + 1;
@@ -145,13 +144,11 @@ fn row_for_role_change(event: &Event, previous_role: DisplayRole) -> Option<Narr
         Some("leader") => {
             (DisplayRole::Leader, format!("has the votes of a majority and leads term {term}"))
         }
-        _ if event.detail("reason").is_some_and(|reason| reason == REASON_BETTER_CANDIDATE) => {
+        _ if reason == Some(RoleChangeReason::BetterCandidate) => {
             (DisplayRole::Follower, "gives way to a better candidate".to_owned())
         }
         _ if matches!(previous_role, DisplayRole::Leader | DisplayRole::Candidate) => {
-            let has_adopted_term =
-                event.detail("reason").is_some_and(|reason| reason == REASON_HIGHER_TERM);
-            let action = if has_adopted_term {
+            let action = if reason == Some(RoleChangeReason::HigherTerm) {
                 format!("hears of term {term} and gives way")
             } else {
                 format!("becomes a follower in term {term}")

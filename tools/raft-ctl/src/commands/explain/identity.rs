@@ -9,7 +9,9 @@
 //!
 //! Times are Unix milliseconds. `ONGOING` is later than any event, and so stands for the present.
 
-use raft_server::identity::LOST_STATE_MARKER;
+use raft_model::events::LogEvent;
+use raft_wire::HelloRejection;
+use raft_wire::released_text::{is_rejection_with, reports_lost_state, reports_pending_join};
 
 use super::cause::{Cause, CauseCode};
 use super::condition::NodeCondition;
@@ -18,17 +20,13 @@ use super::leader_change::LeaderChange;
 use super::time_span::{ONGOING, TimeSpan};
 use super::timeline::{TimedEvent, Timeline, is_majority};
 
-/// The prefixes of a member's reason for rejecting a wiped node, on an inbound and on an outbound
-/// connection.
-const WIPED_REJECTION_PREFIXES: [&str; 2] =
-    ["refused, wiped:", "this node refuses the other one, wiped:"];
-
 /// The events in which a node reports an identity problem, along with advice.
-const IDENTITY_EVENTS: [&str; 4] =
-    ["entries_set_aside", "regressed", "second_claimant", "other_cluster"];
-
-/// Appears in the rejection of a wiped node that has requested to join with `AutoJoin`.
-const JOIN_PENDING_MARKER: &str = "waits to be added";
+const IDENTITY_EVENTS: [LogEvent; 4] = [
+    LogEvent::EntriesSetAside,
+    LogEvent::Regressed,
+    LogEvent::SecondClaimant,
+    LogEvent::OtherCluster,
+];
 
 /// A connection attempt in which a member accepted a node, or rejected it as wiped or as an older
 /// copy.
@@ -36,10 +34,6 @@ const JOIN_PENDING_MARKER: &str = "waits to be added";
 struct HandshakeOutcome<'a> {
     at: i64,
     rejection: Option<&'a str>,
-}
-
-fn reports_older_copy(node: u16, rejection: &str) -> bool {
-    rejection.contains(&format!("node {node} {LOST_STATE_MARKER}"))
 }
 
 impl<'a> Timeline<'a> {
@@ -60,26 +54,26 @@ impl<'a> Timeline<'a> {
             return Some(HandshakeOutcome { at, rejection: None });
         }
         // Only releases up to 0.10 are accused by their peers. Later ones report their own loss.
-        let is_own_report = event.node_id() == node && event.has_name("regressed");
+        let is_own_report = event.node_id() == node && event.is(LogEvent::Regressed);
         let reason =
             if is_own_report { event.str_detail("detail") } else { event.drop_reason(node)? };
-        let is_wiped = WIPED_REJECTION_PREFIXES.iter().any(|prefix| reason.starts_with(prefix));
+        let is_wiped = is_rejection_with(HelloRejection::WIPED, reason);
         // If the member itself was running, the rejection concerns a second process with its id.
         let lacks_data =
-            (is_wiped || reports_older_copy(node, reason)) && !self.ran_with_data(node, at);
+            (is_wiped || reports_lost_state(node, reason)) && !self.ran_with_data(node, at);
         lacks_data.then_some(HandshakeOutcome { at, rejection: Some(reason) })
     }
 
     /// Whether the node's own events show that it ran as a member at this time.
     fn ran_with_data(&self, node: u16, at: i64) -> bool {
         let earlier_events = self.node_events(node).iter().rev().skip_while(|event| event.at > at);
-        let process_events = earlier_events.take_while(|event| !event.has_name("node_started"));
+        let process_events = earlier_events.take_while(|event| !event.is(LogEvent::NodeStarted));
         // The process had a term, had no unresolved rollback (`regressed` without a later
         // `vote_restored`), and hadn't exited.
         process_events.clone().any(|event| event.term() > 0)
             && !process_events
-                .take_while(|event| !event.has_name("vote_restored"))
-                .any(|event| event.has_name("regressed"))
+                .take_while(|event| !event.is(LogEvent::VoteRestored))
+                .any(|event| event.is(LogEvent::Regressed))
             && self.process_exit(node, TimeSpan::instant(at)).is_none()
     }
 
@@ -139,11 +133,9 @@ impl<'a> Timeline<'a> {
     /// Describes the latest identity event of each kind. The problem may be resolved by now, so
     /// only the first sentence is quoted.
     pub(super) fn describe_identity_events(&self) -> impl Iterator<Item = String> {
-        IDENTITY_EVENTS.into_iter().filter_map(|name| {
-            let event = self
-                .all_events()
-                .filter(|event| event.has_name(name))
-                .max_by_key(|event| event.at)?;
+        IDENTITY_EVENTS.into_iter().filter_map(|kind| {
+            let event =
+                self.all_events().filter(|event| event.is(kind)).max_by_key(|event| event.at)?;
             let summary = event.str_detail("detail").split(". ").next()?;
             Some(format!(
                 "At {}, node {} found that {summary}.",
@@ -155,13 +147,13 @@ impl<'a> Timeline<'a> {
 
     fn advice_for_node(&self, node: u16) -> Option<String> {
         let rejection = self.rejection_at(node, ONGOING)?;
-        if reports_older_copy(node, rejection) {
+        if reports_lost_state(node, rejection) {
             return Some(format!(
                 "Node {node} has an older copy of its directory, and no vote. `raft-ctl health` \
                  says what it needs."
             ));
         }
-        let remedy = if rejection.contains(JOIN_PENDING_MARKER) {
+        let remedy = if reports_pending_join(rejection) {
             "It has requested to rejoin; `waiting_to_join` in its log says what it waits for"
                 .to_owned()
         } else {

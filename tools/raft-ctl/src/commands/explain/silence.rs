@@ -7,6 +7,8 @@
 //! In a `LeaderChange`, `old` and `new` are the leaderships before and after the change, if any,
 //! and `timeline` holds the events of all nodes. Times are Unix times in milliseconds.
 
+use raft_model::events::{LogEvent, RoleChangeReason};
+
 use super::leader_change::LeaderChange;
 use super::time_span::TimeSpan;
 use super::timeline::TimedEvent;
@@ -43,15 +45,15 @@ impl LeaderChange<'_> {
     pub(super) fn silence_seen_by(&self, follower: u16) -> Option<LeaderSilence> {
         let old = self.old?;
         let report = self.events_since_following(follower).iter().rfind(|event| {
-            event.has_name("leader_silent")
+            event.is(LogEvent::LeaderSilent)
                 && event.term() == old.term
                 && event.node_detail("leader") == Some(old.leader)
         })?;
         let span = TimeSpan::ending_at(report.at, report.millis_detail("seconds")?.max(0));
         let is_connected = report.bool_detail("connected").unwrap_or_default();
-        let exit_evidence = match report.str_detail("reason") {
-            "the leader's port is closed" => Some(ExitEvidence::PortClosed),
-            "the leader was restarted" => Some(ExitEvidence::Restarted),
+        let exit_evidence = match report.role_change_reason() {
+            Some(RoleChangeReason::LeaderPortClosed) => Some(ExitEvidence::PortClosed),
+            Some(RoleChangeReason::LeaderRestarted) => Some(ExitEvidence::Restarted),
             _ => None,
         };
         // If the leader really exited, it doesn't matter how long other nodes kept following it.
@@ -91,8 +93,10 @@ impl LeaderChange<'_> {
         if self.old?.leader == node {
             return None;
         }
-        let loss =
-            self.events_since_following(node).iter().find(|event| event.has_name("leader_lost"))?;
+        let loss = self
+            .events_since_following(node)
+            .iter()
+            .find(|event| event.is(LogEvent::LeaderLost))?;
         Some(loss.at)
     }
 

@@ -20,7 +20,7 @@ use raft_gate::simulation::{
 use raft_model::Time;
 use raft_ops::config::Address;
 
-use crate::simulation::sim_io::SimStream;
+use crate::simulation::host::sim_io::SimStream;
 
 /// The wall clock at time zero, in milliseconds since 1970.
 const START_UNIX_MILLIS: i64 = 1_700_000_000_000;

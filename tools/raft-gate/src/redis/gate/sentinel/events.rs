@@ -33,7 +33,7 @@ impl Sentinel {
         self.is_roster_stale = false;
         let old_roster = std::mem::replace(&mut self.roster, gates.to_vec());
         if let Some(from) = old_roster.first().filter(|from| from.data != master.data) {
-            log::info!(host = master.data.host, port = master.data.port; "master_switched");
+            gate_event!(MasterSwitched; host = master.data.host, port = master.data.port);
             publish_event(&SentinelEvent::MasterSwitched { from }, master, clients, env);
         }
         for gate in missing_from(&old_roster, gates) {

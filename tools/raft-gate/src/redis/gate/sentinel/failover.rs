@@ -41,7 +41,7 @@ pub(crate) fn fail_over_sentinel_clients(
     let client_ids: Vec<ClientId> =
         all.filter(|client| can_fail_over(client, clients, env)).map(|client| client.id).collect();
     if !client_ids.is_empty() {
-        log::info!(clients = client_ids.len(), reason:% = cause; "clients_dismissed");
+        gate_event!(ClientsDismissed; clients = client_ids.len(), reason:% = cause);
     }
     for id in client_ids {
         force_reconnect(id, clients, registries, outboxes, env);
