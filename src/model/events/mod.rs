@@ -15,7 +15,9 @@
 //! The target, `safe`, `recorded`, the sentences and their conditions are optional.
 //! [`EventDefinition`] explains them. [`log_event!`] logs an event.
 
-use log::Level;
+use std::fmt;
+
+use log::{Level, Log, Metadata, Record};
 
 /// Declares an enum whose variants each stand for one text.
 macro_rules! text_enum {
@@ -74,6 +76,7 @@ macro_rules! events {
             #[must_use]
             pub const fn definition(self) -> &'static super::EventDefinition {
                 match self {$($($name::$variant => const { &super::EventDefinition {
+                    message: || format_args!($text),
                     heading: $heading,
                     level: log::Level::$level,
                     target: optional!($($target)?; $default_target),
@@ -119,7 +122,8 @@ macro_rules! log_event {
         );)+)?
         let (.., target) = ($event.definition().target, $($target,)?);
         let (.., level) = ($event.definition().level, $($level,)?);
-        ::log::log!(target: target, level, $($($key $(: $capture)? $(= $value)?),+;)? "{}", $event)
+        ::log::log!(logger: $event.definition().logger(), target: target, level,
+            $($($key $(: $capture)? $(= $value)?),+;)? "")
     }};
 }
 
@@ -146,6 +150,8 @@ pub type FieldCondition = (&'static str, &'static str);
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct EventDefinition {
+    /// Returns the event's name as a literal message.
+    message: fn() -> fmt::Arguments<'static>,
     /// The heading below which the reference page lists the event.
     pub heading: &'static str,
     /// The usual level.
@@ -163,6 +169,14 @@ pub struct EventDefinition {
 }
 
 impl EventDefinition {
+    /// Returns a logger that sets a record's message to the event's name, and passes the record to
+    /// the global logger. Loggers get the name from `record.args().as_str()`, which would be `None`
+    /// for a formatted message.
+    #[must_use]
+    pub fn logger(&self) -> impl Log + use<> {
+        NamingLogger(self.message)
+    }
+
     /// Whether this is a field of the event, or one that any event may have.
     #[must_use]
     pub const fn accepts_field(&self, name: &str) -> bool {
@@ -170,6 +184,20 @@ impl EventDefinition {
             &[("term", true), ("role", true), ("node", true), ("label", true)];
         contains_field(COMMON_FIELDS, name) || contains_field(self.fields, name)
     }
+}
+
+struct NamingLogger(fn() -> fmt::Arguments<'static>);
+
+impl Log for NamingLogger {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        log::logger().enabled(metadata)
+    }
+
+    fn log(&self, record: &Record<'_>) {
+        log::logger().log(&record.to_builder().args(self.0()).build());
+    }
+
+    fn flush(&self) {}
 }
 
 const fn contains_field(fields: &[(&str, bool)], name: &str) -> bool {

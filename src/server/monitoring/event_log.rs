@@ -109,8 +109,8 @@ impl EventLogger {
     pub(crate) fn log(&self, event: LogEvent, detail: &str) {
         let definition = event.definition();
         debug_assert!(definition.accepts_field("detail"), "{event} has no detail");
-        log!(target: definition.target, definition.level, term = self.term.0, role = self.role,
-            detail; "{event}");
+        log!(logger: definition.logger(), target: definition.target, definition.level,
+            term = self.term.0, role = self.role, detail; "");
     }
 
     pub(crate) fn log_listening(&self, address: SocketAddr) {
