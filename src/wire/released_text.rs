@@ -3,8 +3,12 @@
 //! Released protocol versions, recorded events and library types carry some causes only as text.
 //! This module writes and parses those texts, which therefore can't change. A new cause needs a
 //! type or a code instead.
+//!
+//! The exception is the error replies of Redis commands, which are text by protocol.
+//! `src/commands/redis/error_code.rs` classifies those.
 
 use raft_model::events::{CloseReason, GoodbyeReason};
+use raft_model::{Configuration, Member, MemberRole};
 
 use super::codes::{
     FOREIGN_SESSION, HelloRejection, MEMORY_FULL, PERMISSION_DENIED, RejectionCause, RejectionCode,
@@ -131,6 +135,13 @@ pub fn reports_pending_join(rejection: &str) -> bool {
     rejection.contains(JOIN_PENDING_MARKER)
 }
 
+/// Corrects the advice in a rejection from a release up to 0.11. The directory that it says to empty
+/// may hold lost writes.
+#[must_use]
+pub fn correct_rejection_advice(rejection: &str) -> String {
+    rejection.replace("empty its data directory", "move its data directory aside,")
+}
+
 /// Whether a client's error message says that its request may have crashed a node.
 #[must_use]
 pub fn reports_suspected_crash(message: &str) -> bool {
@@ -181,6 +192,43 @@ pub fn strip_os_error_codes(text: &str) -> String {
     stripped
 }
 
+/// Formats the field `silent` of the event `quorum_lost`: `2, 3`.
+#[must_use]
+pub fn format_node_ids(members: &[Member]) -> String {
+    members.iter().map(|member| member.id.to_string()).collect::<Vec<_>>().join(", ")
+}
+
+/// Splits the result of [`format_node_ids`].
+pub fn split_node_ids(text: &str) -> impl Iterator<Item = &str> {
+    text.split(", ")
+}
+
+/// Formats the field `members` of the event `configuration`:
+/// `1 voter a:7001, 2 vacant learner b:7001`.
+#[must_use]
+pub fn format_members(configuration: &Configuration) -> String {
+    let members = configuration.members().iter().map(|member| {
+        let vacant = if member.incarnation.is_none() { "vacant " } else { "" };
+        format!("{} {vacant}{} {}", member.id, format_role(member.standing), member.address)
+    });
+    members.collect::<Vec<_>>().join(", ")
+}
+
+/// Parses the node ids and roles in the result of [`format_members`]. A role that only another
+/// release knows is `None`.
+pub fn parse_members(text: &str) -> impl Iterator<Item = (u16, Option<MemberRole>)> {
+    let parse_role =
+        |word: &str| MemberRole::ALL.into_iter().find(|role| format_role(*role) == word);
+    text.split(", ").filter_map(move |member| {
+        let mut words = member.split(' ');
+        Some((words.next()?.parse().ok()?, words.find_map(parse_role)))
+    })
+}
+
+fn format_role(role: MemberRole) -> String {
+    format!("{role:?}").to_lowercase()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -199,6 +247,14 @@ mod tests {
         ] {
             assert_eq!(DisconnectCause::parse(reason), cause, "{reason}");
         }
+    }
+
+    #[test]
+    fn released_members_are_parsed() {
+        let text = "1 voter a:7001, 2 vacant learner b:7001, 3 witness c:7001";
+        let expected = [(1, Some(MemberRole::Voter)), (2, Some(MemberRole::Learner)), (3, None)];
+        assert_eq!(parse_members(text).collect::<Vec<_>>(), expected);
+        assert_eq!(parse_members("").count(), 0);
     }
 
     #[test]

@@ -3,6 +3,8 @@
 //!
 //! The error kind can't be sent separately from the string: a script can return any string,
 //! sessions cache it for retries, and clients act on its first word no matter who produced it.
+//! This module is therefore the one exception to the rule that only `raft_wire::released_text`
+//! searches messages for a cause.
 
 use std::fmt::Display;
 
@@ -77,6 +79,11 @@ impl Reply {
     #[inline]
     pub fn is_key_denied(&self) -> bool {
         matches!(self, Reply::Error(text) if text == NOT_PERMITTED)
+    }
+
+    /// Whether the node doesn't know the command, for example because it runs an older release.
+    pub fn is_unknown_command_error(&self) -> bool {
+        self.split_error().is_some_and(|(_, message)| message.starts_with("unknown command"))
     }
 
     /// Whether this error means that a script can never run, because its syntax or shebang line is

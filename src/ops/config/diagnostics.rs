@@ -121,16 +121,22 @@ impl Diagnostics {
     /// Formats the diagnostics without the final error count.
     #[must_use]
     pub fn format_list(&self) -> String {
-        let mut lines: Vec<String> = self
-            .diagnostics
-            .iter()
-            .take(MAX_LISTED_DIAGNOSTICS)
-            .map(Diagnostic::to_string)
-            .collect();
+        let mut lines: Vec<String> = self.listed().map(Diagnostic::to_string).collect();
         if self.diagnostics.len() > MAX_LISTED_DIAGNOSTICS {
             lines.push(format!("... and {} more", self.diagnostics.len() - MAX_LISTED_DIAGNOSTICS));
         }
         lines.join("\n")
+    }
+
+    /// Returns the locations of the errors that [`format_list`](Self::format_list) shows.
+    #[doc(hidden)]
+    pub fn error_locations(&self) -> impl Iterator<Item = &Location> {
+        let errors = self.listed().filter(|diagnostic| diagnostic.severity == Severity::Error);
+        errors.map(|error| &error.place)
+    }
+
+    fn listed(&self) -> impl Iterator<Item = &Diagnostic> {
+        self.diagnostics.iter().take(MAX_LISTED_DIAGNOSTICS)
     }
 
     pub(super) fn new(mut diagnostics: Vec<Diagnostic>) -> Diagnostics {

@@ -4,6 +4,7 @@
 //! `raft-ctl events` can also print them for the recorded events of any release.
 
 use raft_model::events::LogEvent;
+use raft_wire::released_text::split_node_ids;
 
 use super::readable::{format_nodes, format_seconds};
 
@@ -46,7 +47,7 @@ fn fill_template<'a>(
         let (name, literal) = part.split_once('}')?;
         let value = field(name)?;
         match name {
-            "silent" => text += &format_nodes(value.split(", ")),
+            "silent" => text += &format_nodes(split_node_ids(value)),
             _ if name.ends_with("seconds") => text += &format_seconds(value.parse().ok()?),
             _ => text += value,
         }

@@ -30,10 +30,11 @@ use log::{Level, log};
 use raft_consensus::{Event, RoleKind, VoterCount};
 use raft_model::events::{LogEvent, log_event};
 use raft_model::log_target::WIRE;
-use raft_model::{Configuration, Member, NodeId, Term, Time};
+use raft_model::{Member, NodeId, Term, Time};
 use raft_ops::config::Config;
 use raft_ops::daemon::{RECORDER_TARGET, format_nodes};
 use raft_wire::MissingNode;
+use raft_wire::released_text::format_members;
 
 use self::rate_limit::{EventRateLimiter, REPEAT_INTERVAL};
 use crate::driver::NodeEvent;
@@ -468,17 +469,6 @@ const fn role_name(role: RoleKind) -> &'static str {
         RoleKind::Candidate => "candidate",
         RoleKind::Leader => "leader",
     }
-}
-
-/// Formats the members: `1 voter host:port, 2 vacant voter host:port`. A member is vacant if no
-/// data directory is assigned to it yet.
-fn format_members(configuration: &Configuration) -> String {
-    let members = configuration.members().iter().map(|member| {
-        let vacant = if member.incarnation.is_none() { "vacant " } else { "" };
-        let role = format!("{:?}", member.standing).to_lowercase();
-        format!("{} {vacant}{role} {}", member.id, member.address)
-    });
-    members.collect::<Vec<_>>().join(", ")
 }
 
 /// Returns the bit length of a duration in milliseconds, as a rate limit key. Durations that differ

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use raft_consensus::{Event, VoterCount};
+use raft_model::Time;
 use raft_model::events::{LogEvent, log_event};
-use raft_model::{Member, Time};
 use raft_ops::daemon::TEXT_ONLY_TARGET;
+use raft_wire::released_text::format_node_ids;
 
 use super::{EventLogger, REPEAT_INTERVAL};
 
@@ -84,9 +85,4 @@ impl EventLogger {
             _ => {}
         }
     }
-}
-
-/// Formats the members' node ids: `2, 3`.
-fn format_node_ids(members: &[Member]) -> String {
-    members.iter().map(|member| member.id.to_string()).collect::<Vec<_>>().join(", ")
 }

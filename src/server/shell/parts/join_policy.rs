@@ -7,6 +7,7 @@ use raft_model::{Bootstrap, MAX_MEMBERS, Member, NodeId};
 use raft_ops::config::{Address, Config, NodeConfig, Role, StorageClass};
 use raft_state::machine::custom::put_machine_name;
 use raft_state::machine::settings::Settings;
+use raft_wire::released_text::correct_rejection_advice;
 use raft_wire::{HelloRejection, IdentityTags, JoinRequest};
 
 use super::phase::NodePhase;
@@ -223,8 +224,7 @@ fn build_bootstrap_plan(
 }
 
 pub(crate) fn rejection_exit(peer: NodeId, text: &str) -> ExitReason {
-    // Releases up to 0.11 give this advice, although the directory may hold lost writes.
-    let text = text.replace("empty its data directory", "move its data directory aside,");
+    let text = correct_rejection_advice(text);
     ExitReason::Rejected(format!(
         "node {peer} rejected this node: {text}. Nothing was changed here"
     ))

@@ -176,7 +176,7 @@ pub fn load_config(global: &GlobalArgs) -> Result<LoadedConfig, CliError> {
     })?;
     config::load(&file, &Overrides::default(), std::env::vars_os()).map_err(|errors| {
         CliError::new(ErrorCode::Configuration, format!("{} can't be used", file.display()))
-            .details(errors.format_list().lines().map(str::to_owned))
+            .diagnostics(&errors)
             .hint("nothing was sent; `raft --check-config` shows the whole configuration")
     })
 }

@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use clap::error::ErrorKind;
+use raft_ops::config::Diagnostics;
 use serde::Serialize;
 
 use crate::codes::ErrorCode;
@@ -19,6 +20,8 @@ pub struct CliError {
     code: ErrorCode,
     message: String,
     details: Vec<String>,
+    /// The locations of the configuration errors in `details`.
+    locations: Vec<String>,
     hint: Option<String>,
     /// Whether the reader has closed standard output. In that case nothing is printed, and the
     /// command counts as successful.
@@ -51,6 +54,7 @@ impl CliError {
             code,
             message: message.into(),
             details: Vec::new(),
+            locations: Vec::new(),
             hint: None,
             is_broken_pipe: false,
         }
@@ -116,16 +120,22 @@ impl CliError {
         self
     }
 
-    /// Maps the message and the hint with `map_message`, and each detail with `map_detail`, which
-    /// may drop it.
+    /// Adds the diagnostics of a configuration as details.
+    pub(crate) fn diagnostics(mut self, errors: &Diagnostics) -> CliError {
+        self.locations.extend(errors.error_locations().map(ToString::to_string));
+        self.details(errors.format_list().lines().map(str::to_owned))
+    }
+
+    /// Maps the message and the hint with `map_message`. Replaces the details with one line for the
+    /// location of each configuration error.
     pub fn map_text(
         mut self,
         map_message: impl Fn(&str) -> String,
-        map_detail: impl Fn(&str) -> Option<String>,
+        describe_location: impl Fn(&str) -> String,
     ) -> CliError {
         self.message = map_message(&self.message);
         self.hint = self.hint.as_deref().map(map_message);
-        self.details = self.details.iter().map(String::as_str).filter_map(map_detail).collect();
+        self.details = self.locations.iter().map(String::as_str).map(describe_location).collect();
         self
     }
 

@@ -1,7 +1,8 @@
 //! Infers how a leader went away from the events of its peers, since its own events may be missing.
 
+use raft_model::MemberRole;
 use raft_model::events::{CloseReason, GoodbyeReason, LogEvent};
-use raft_wire::released_text::DisconnectCause;
+use raft_wire::released_text::{DisconnectCause, parse_members};
 
 use super::cause::{Cause, CauseCode};
 use super::formatting::format_leader;
@@ -126,12 +127,7 @@ impl LeaderChange<'_> {
         let Some(latest) = configurations.max_by_key(|event| event.u64_detail("index")) else {
             return false;
         };
-        // The detail reads like "1 voter a:7001, 2 learner b:7001".
-        let node_id = node.to_string();
-        let is_voter = latest.str_detail("members").split(", ").any(|member| {
-            let fields: Vec<&str> = member.split(' ').collect();
-            fields[0] == node_id && fields[1..].contains(&"voter")
-        });
-        !is_voter
+        !parse_members(latest.str_detail("members"))
+            .any(|member| member == (node, Some(MemberRole::Voter)))
     }
 }

@@ -10,6 +10,7 @@
 //! last, since no event can prove that it was at fault.
 
 use raft_model::events::LogEvent;
+use raft_wire::released_text::split_node_ids;
 
 use super::cause::{Cause, CauseCode};
 use super::condition::{NodeCondition, describe_conditions};
@@ -43,7 +44,7 @@ impl LeaderChange<'_> {
             .iter()
             .rfind(|event| event.is(LogEvent::QuorumLost) && event.term() == old.term)?;
         let silence = TimeSpan::ending_at(event.at, event.millis_detail("seconds")?.max(0));
-        let node_ids = event.str_detail("silent").split(", ");
+        let node_ids = split_node_ids(event.str_detail("silent"));
         let silent_nodes = node_ids.filter_map(|id| id.parse().ok()).collect();
         Some(QuorumLoss { silence, silent_nodes })
     }

@@ -5,7 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use raft_model::MemberRole;
 use raft_model::events::{LogEvent, RoleChangeReason};
+use raft_wire::released_text::parse_members;
 use serde_json::Value;
 
 use super::clock_skew;
@@ -211,10 +213,12 @@ impl<'a> Timeline<'a> {
         let earlier = self.configurations.iter().filter(|configuration| configuration.at <= at);
         let latest = earlier.max_by_key(|configuration| configuration.u64_detail("index"));
         let voters: BTreeSet<u16> = match latest {
-            // The detail reads like "1 voter a:7001, 2 learner b:7001".
-            Some(latest) => {
-                latest.str_detail("members").split(", ").filter_map(parse_voter_id).collect()
-            }
+            Some(latest) => parse_members(latest.str_detail("members"))
+                .filter(|(_, role)| {
+                    !matches!(role, Some(MemberRole::Learner | MemberRole::Joining))
+                })
+                .map(|(id, _)| id)
+                .collect(),
             None => {
                 let without_events =
                     self.missing_events().iter().filter_map(|missing| missing.node);
@@ -227,12 +231,4 @@ impl<'a> Timeline<'a> {
 
 pub(super) fn is_majority(count: usize, total: usize) -> bool {
     2 * count > total
-}
-
-fn parse_voter_id(member: &str) -> Option<u16> {
-    let is_non_voter = member.split(' ').any(|field| field == "learner" || field == "joining");
-    if is_non_voter {
-        return None;
-    }
-    member.split(' ').next()?.parse().ok()
 }

@@ -71,11 +71,9 @@ pub(super) fn redact_setting(line: &str) -> String {
 /// Redacts an error that is printed instead of the report. Its details quote settings and lines of
 /// raft.ini, so only their locations are kept.
 pub(crate) fn redact_error(error: CliError) -> CliError {
-    let keep_location = |detail: &str| {
-        let (location, _message) = detail.split_once(": error: ")?;
-        Some(format!("{}: error: {REDACTED}", secrets::redact_text(location)))
-    };
-    error.map_text(secrets::redact_text, keep_location)
+    error.map_text(secrets::redact_text, |location| {
+        format!("{}: error: {REDACTED}", secrets::redact_text(location))
+    })
 }
 
 #[cfg(test)]

@@ -144,7 +144,7 @@ pub(crate) fn mentions_notifications(args: &[Bytes]) -> bool {
 /// Whether an error from [`NOTIFICATIONS_COMMAND`] means that some nodes are too old to support it.
 /// Only the message text indicates this.
 fn is_unsupported_error(error: &Reply) -> bool {
-    error.split_error().is_some_and(|(_, message)| message.starts_with("unknown command"))
+    error.is_unknown_command_error()
 }
 
 /// Replaces an error caused by outdated nodes with a request to upgrade them.
