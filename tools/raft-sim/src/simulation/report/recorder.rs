@@ -9,6 +9,7 @@ use std::fmt::Write;
 
 use log::kv::{Key, Value, VisitSource};
 use log::{LevelFilter, Log, Metadata, Record};
+use raft_model::events::{LogEvent, RoleChangeReason};
 
 use crate::simulation::invariants::tap::ObservedEvent;
 
@@ -100,27 +101,8 @@ impl Log for RecordingLogger {
             if let Some(marker) = super::markers::find_marker(event, visitor.reason.as_deref()) {
                 *recording.markers.entry(marker).or_default() += 1;
             }
-            // A log record's message is its event name. Translate the events that the checks need.
-            // *Doubt* is a node's suspicion that its data directory was rolled back.
-            match (event, visitor.reason.as_deref()) {
-                ("connected", _) => recording.events.push(ObservedEvent::PeerAdmitted),
-                ("serving", _) => recording.events.push(ObservedEvent::StartedServing),
-                ("founding", _) => recording.events.push(ObservedEvent::Bootstrapped),
-                ("transfer", Some(reason)) if reason.contains("higher priority") => {
-                    recording.events.extend([
-                        ObservedEvent::PriorityTransfer,
-                        ObservedEvent::LeadershipTransfer,
-                    ]);
-                }
-                ("transfer", _) => recording.events.push(ObservedEvent::LeadershipTransfer),
-                ("auto_join_begun", _) => recording.events.push(ObservedEvent::AutoJoinStarted),
-                ("regressed" | "suspended", _) => recording.events.push(ObservedEvent::DoubtRaised),
-                ("vote_restored", _) => recording.events.push(ObservedEvent::DoubtCleared),
-                ("configuration", _) => recording.events.push(ObservedEvent::ConfigurationChanged),
-                ("snapshot_receiving", Some("begins")) => {
-                    recording.events.push(ObservedEvent::SnapshotReceiving)
-                }
-                _ => {}
+            if let Some(event) = LogEvent::parse(event) {
+                observe_log_event(event, visitor.reason.as_deref(), &mut recording.events);
             }
             if let Some(text) = visitor.text {
                 recording.lines.push(format!("{event}{text}"));
@@ -129,6 +111,26 @@ impl Log for RecordingLogger {
     }
 
     fn flush(&self) {}
+}
+
+/// Translates the log events that the checks need. *Doubt* is a node's suspicion that its data
+/// directory was rolled back.
+fn observe_log_event(event: LogEvent, reason: Option<&str>, events: &mut Vec<ObservedEvent>) {
+    if event == LogEvent::Transfer && reason == Some(RoleChangeReason::HigherPriority.as_str()) {
+        events.push(ObservedEvent::PriorityTransfer);
+    }
+    events.push(match event {
+        LogEvent::Connected => ObservedEvent::PeerAdmitted,
+        LogEvent::Serving => ObservedEvent::StartedServing,
+        LogEvent::Founding => ObservedEvent::Bootstrapped,
+        LogEvent::Transfer => ObservedEvent::LeadershipTransfer,
+        LogEvent::AutoJoinBegun => ObservedEvent::AutoJoinStarted,
+        LogEvent::Regressed | LogEvent::Suspended => ObservedEvent::DoubtRaised,
+        LogEvent::VoteRestored => ObservedEvent::DoubtCleared,
+        LogEvent::Configuration => ObservedEvent::ConfigurationChanged,
+        LogEvent::SnapshotReceiving if reason == Some("begins") => ObservedEvent::SnapshotReceiving,
+        _ => return,
+    });
 }
 
 /// Visits the key-value fields of one log record.
