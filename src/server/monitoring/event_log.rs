@@ -137,14 +137,6 @@ impl EventLogger {
                     self.log(LogEvent::BadRead, text);
                 }
             }
-            NodeEvent::VolumeFull(text) => self.log(LogEvent::VolumeFull, text),
-            NodeEvent::VolumeSpaceAvailable => {
-                self.log(LogEvent::VolumeHasRoom, "the node accepts new data again")
-            }
-            NodeEvent::MemoryFull(text) => self.log(LogEvent::MemoryFull, text),
-            NodeEvent::MemoryAvailable => {
-                self.log(LogEvent::MemoryHasRoom, "the node accepts new data again")
-            }
             NodeEvent::NoSpaceForSpare(text) => {
                 let Some(suppressed) = self.limiter.allow(now, LogEvent::NoSpare, "") else {
                     return;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use raft_commands::redis::{self, Reply};
 use raft_model::LogTime;
+use raft_model::events::LogEvent::{MemoryFull, MemoryHasRoom};
 use raft_server::driver::{NodeEvent, NodeLimits, SnapshotPolicy};
 use raft_state::kv::{
     Action, Command, Condition, ExpiryPolicy, Operation, SessionId, TransactionBuilder,
@@ -89,10 +90,10 @@ fn full_memory_rejects_writes_until_keys_are_deleted() {
     cluster.run_ms(10);
     assert_eq!(health_codes(&mut cluster, leader), Vec::<String>::new());
     let is_memory_event =
-        |event: &&NodeEvent| matches!(event, NodeEvent::MemoryFull(_) | NodeEvent::MemoryAvailable);
+        |event: &&NodeEvent| matches!(event, NodeEvent::Plain(MemoryFull | MemoryHasRoom, _));
     let events: Vec<&NodeEvent> = cluster.node_events(leader).filter(is_memory_event).collect();
     assert!(
-        matches!(events[..], [NodeEvent::MemoryFull(_), NodeEvent::MemoryAvailable]),
+        matches!(events[..], [NodeEvent::Plain(MemoryFull, _), NodeEvent::Plain(MemoryHasRoom, _)]),
         "{events:?}"
     );
 }

@@ -1,6 +1,7 @@
 //! Tests the size limits of the log, and volumes (the file systems of data directories) that are
 //! nearly too small for the data.
 
+use raft_model::events::LogEvent::{VolumeFull, VolumeHasRoom};
 use raft_model::{LogTime, NodeId};
 use raft_server::driver::{NodeEvent, SnapshotPolicy};
 use raft_state::kv::{Command, Operation, SessionId};
@@ -74,12 +75,11 @@ fn full_volume_rejects_new_keys_but_accepts_overwrites_and_deletes() {
     }
     assert_eq!(cluster.write(1, "more", &value), "done");
     assert!(health_codes(&mut cluster, 1).is_empty());
-    let is_volume_event = |event: &&NodeEvent| {
-        matches!(event, NodeEvent::VolumeFull(_) | NodeEvent::VolumeSpaceAvailable)
-    };
+    let is_volume_event =
+        |event: &&NodeEvent| matches!(event, NodeEvent::Plain(VolumeFull | VolumeHasRoom, _));
     let events: Vec<&NodeEvent> = cluster.node_events(1).filter(is_volume_event).collect();
     assert!(
-        matches!(events[..], [NodeEvent::VolumeFull(_), NodeEvent::VolumeSpaceAvailable]),
+        matches!(events[..], [NodeEvent::Plain(VolumeFull, _), NodeEvent::Plain(VolumeHasRoom, _)]),
         "{events:?}"
     );
 }

@@ -13,12 +13,12 @@ use std::collections::BTreeMap;
 use std::iter;
 use std::time::Duration;
 
-use raft_model::events::HealthCode;
+use raft_model::events::{HealthCode, LogEvent};
 use raft_model::{Member, NodeId, Time};
 
-use super::CapacityTracker;
 use super::reply_memory::reply_reserve_bytes;
 use super::reserves::{ReserveBaseline, headroom};
+use super::{CapacityTracker, HAS_ROOM};
 use crate::driver::clients::RequestError;
 use crate::driver::consensus::{HealthProblem, NodeEvent, RaftHandle};
 use crate::driver::execution::JobScheduler;
@@ -468,17 +468,14 @@ impl CapacityTracker {
             (self.estimated_memory(consensus, replica), consensus.limits().over_limit_usage);
         if (estimate >= limit || over_limit_usage.is_some()) && !self.memory.has_reported_full {
             self.memory.has_reported_full = true;
-            consensus.emit_event(NodeEvent::MemoryFull(describe_usage(
-                estimate,
-                over_limit_usage,
-                limit,
-            )));
+            let usage = describe_usage(estimate, over_limit_usage, limit);
+            consensus.emit_event(NodeEvent::Plain(LogEvent::MemoryFull, usage));
         } else if estimate <= limit - limit / MARGIN_DIVISOR
             && over_limit_usage.is_none()
             && self.memory.has_reported_full
         {
             self.memory.has_reported_full = false;
-            consensus.emit_event(NodeEvent::MemoryAvailable);
+            consensus.emit_event(NodeEvent::Plain(LogEvent::MemoryHasRoom, HAS_ROOM.to_owned()));
         }
     }
 

@@ -23,6 +23,9 @@ use super::replica::Replica;
 use super::service::WriteHeadroom;
 use super::snapshots::SnapshotManager;
 
+/// The detail of the events that end a shortage.
+const HAS_ROOM: &str = "the node accepts new data again";
+
 #[derive(Debug)]
 pub(crate) struct CapacityTracker {
     memory: MemoryState,

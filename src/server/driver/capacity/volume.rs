@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use raft_consensus::LogLimits;
 use raft_model::Time;
-use raft_model::events::{HealthCode, RoleChangeReason};
+use raft_model::events::{HealthCode, LogEvent, RoleChangeReason};
 use raft_storage::DiskSpace;
 use raft_wire::StorageKind;
 
-use super::CapacityTracker;
 use super::reserves::{ReserveBaseline, headroom};
+use super::{CapacityTracker, HAS_ROOM};
 use crate::driver::clients::RequestError;
 use crate::driver::consensus::{HealthProblem, NodeEvent, Outbox, RaftHandle};
 use crate::driver::log::{Log, WritePacing};
@@ -204,12 +204,13 @@ impl CapacityTracker {
         let data_bytes = snapshots.schedule().next_snapshot_bytes();
         if !self.volume.has_reported_full && data_bytes >= max_bytes {
             self.volume.has_reported_full = true;
-            outbox.emit_event(NodeEvent::VolumeFull(describe_usage(data_bytes, max_bytes)));
+            let usage = describe_usage(data_bytes, max_bytes);
+            outbox.emit_event(NodeEvent::Plain(LogEvent::VolumeFull, usage));
         } else if self.volume.has_reported_full && data_bytes < warning_threshold(max_bytes) {
             self.volume.has_reported_full = false;
             self.volume.transfer_backoff = INITIAL_TRANSFER_BACKOFF;
             self.volume.next_transfer_at = outbox.now();
-            outbox.emit_event(NodeEvent::VolumeSpaceAvailable);
+            outbox.emit_event(NodeEvent::Plain(LogEvent::VolumeHasRoom, HAS_ROOM.to_owned()));
         }
     }
 

@@ -26,15 +26,6 @@ pub enum NodeEvent {
     SlowStateMachine { machine: &'static str, busy_for: Duration, method: &'static str },
     /// The disk has been busy with one operation for this long.
     SlowDisk(Duration),
-    /// The disk isn't full yet, but its volume has no space for the snapshots that more data would
-    /// need.
-    VolumeFull(String),
-    /// The volume has space for more data again.
-    VolumeSpaceAvailable,
-    /// The data has reached the node's memory limit.
-    MemoryFull(String),
-    /// The data is below the memory limit again.
-    MemoryAvailable,
     /// Data on disk is corrupt or unreadable. A leader transfers leadership. The node exits, unless
     /// the read was only for a client or for a node under repair.
     ReadFailed(String),
