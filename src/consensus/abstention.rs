@@ -11,7 +11,7 @@
 
 use std::collections::BTreeMap;
 
-use raft_model::events::RoleChangeReason;
+use raft_model::events::RoleChangeReason::{Abstaining, HigherTerm};
 use raft_model::{ENTRY_HEADER_BYTES, EntryKind, LogId, Member, Message, NodeId, Term};
 
 use super::core::{Raft, Role};
@@ -75,7 +75,7 @@ impl Raft {
     /// Becomes a follower in `term` if `current term < term <= current term + MAX_TERM_JUMP`.
     fn maybe_adopt_term(&mut self, term: Term) {
         if (1..=MAX_TERM_JUMP).contains(&term.0.saturating_sub(self.durability.current_term().0)) {
-            self.become_follower(term, None, RoleChangeReason::HigherTerm);
+            self.become_follower(term, None, HigherTerm);
             self.needs_flush = true;
         }
     }
@@ -122,11 +122,7 @@ impl Raft {
     pub(super) fn start_abstaining(&mut self) {
         self.abstention.get_or_insert_default();
         if self.role.kind() != RoleKind::Follower {
-            self.become_follower(
-                self.durability.current_term(),
-                None,
-                RoleChangeReason::Abstaining,
-            );
+            self.become_follower(self.durability.current_term(), None, Abstaining);
         }
     }
 

@@ -8,6 +8,7 @@
 //! - It has an *apply backlog*: so much to apply that it couldn't serve clients as a leader.
 //! - It *abstains*: it may have lost durable state, and counts towards no quorum.
 
+use raft_model::events::RoleChangeReason::{LostVote, WonPreVote};
 use raft_model::events::{RoleChangeReason, VoteRejectionReason};
 use raft_model::{ENTRY_HEADER_BYTES, EntryKind, LogId, Member, MessageBody, Term, WriteSeq};
 
@@ -215,14 +216,10 @@ impl Raft {
             // floor*, and its own log doesn't yet; see abstention.rs.
             (VoteResult::Won, _) if !self.is_up_to_date(self.log.last_log_id()) => {}
             (VoteResult::Won, _) if self.should_wait_for_better_candidate(candidate_state) => {}
-            (VoteResult::Lost, _) => self.become_follower(
-                self.durability.current_term(),
-                None,
-                RoleChangeReason::LostVote,
-            ),
-            (VoteResult::Won, RoleKind::PreCandidate) => {
-                self.become_candidate(false, RoleChangeReason::WonPreVote)
+            (VoteResult::Lost, _) => {
+                self.become_follower(self.durability.current_term(), None, LostVote)
             }
+            (VoteResult::Won, RoleKind::PreCandidate) => self.become_candidate(false, WonPreVote),
             (VoteResult::Won, _) => self.become_leader(),
         }
     }

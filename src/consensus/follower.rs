@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use raft_model::events::RoleChangeReason;
+use raft_model::events::RoleChangeReason::HeardLeader;
 use raft_model::{
     AppendEntries, AppendEntriesReply, Batch, Configuration, EntryKind, Index, LogId, LogTime,
     Member, MessageBody, Round, Time,
@@ -167,11 +167,7 @@ impl Raft {
             return false;
         }
         if self.leader().is_none() {
-            self.become_follower(
-                self.durability.current_term(),
-                Some(from),
-                RoleChangeReason::HeardLeader,
-            );
+            self.become_follower(self.durability.current_term(), Some(from), HeardLeader);
         }
         self.last_leader_contact = Some(self.now);
         self.has_seen_stale_candidate = false;

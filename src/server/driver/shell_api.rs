@@ -5,6 +5,7 @@ use std::any::Any;
 use std::time::Duration;
 
 use raft_consensus::Raft;
+use raft_model::events::LogEvent;
 use raft_model::{BootstrapEntry, LogTime, NodeId, PermissionEntries, Time};
 use raft_ops::config::MaxArchiveAge;
 use raft_state::machine::state::CommonState;
@@ -185,7 +186,7 @@ impl Driver {
         node: NodeId,
         kind: IdConflictKind,
         location: &str,
-    ) -> Option<HealthReason> {
+    ) -> Option<(LogEvent, String)> {
         self.members.record_id_conflict(now, node, kind, location)
     }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raft_model::events::HealthCode;
+use raft_model::events::{HealthCode, LogEvent};
 use raft_model::{NodeId, Time};
 use raft_wire::HealthReason;
 
@@ -34,23 +34,23 @@ pub(crate) struct IdConflicts {
 }
 
 impl IdConflicts {
-    /// Records a conflict with the process at `location`. Returns its description if the conflict
-    /// is new.
+    /// Records a conflict with the process at `location`. Returns the event and the detail to log
+    /// if the conflict is new.
     pub(crate) fn record(
         &mut self,
         now: Time,
         node: NodeId,
         kind: IdConflictKind,
         location: &str,
-    ) -> Option<HealthReason> {
+    ) -> Option<(LogEvent, String)> {
         let duplicate_process = |directory| {
             let message = format!(
                 "a second process claims to be node {node}, {location}, with {directory}. The \
                  member still answers, and stays: stop the second one"
             );
-            (HealthCode::SecondClaimant, message, CONFLICT_TTL)
+            (LogEvent::SecondClaimant, HealthCode::SecondClaimant, message, CONFLICT_TTL)
         };
-        let (code, message, ttl) = match kind {
+        let (event, code, message, ttl) = match kind {
             IdConflictKind::CopiedDirectory => duplicate_process("a copy of its directory"),
             IdConflictKind::EmptyDirectory => duplicate_process("an empty directory"),
             IdConflictKind::OtherCluster => {
@@ -59,13 +59,13 @@ impl IdConflicts {
                      nothing: check on all hosts that the volumes are mounted and that the host \
                      names resolve correctly"
                 );
-                (HealthCode::OtherCluster, message, OTHER_CLUSTER_TTL)
+                (LogEvent::OtherCluster, HealthCode::OtherCluster, message, OTHER_CLUSTER_TTL)
             }
         };
-        let reason = HealthReason::new(code, Some(node), message);
+        let reason = HealthReason::new(code, Some(node), message.clone());
         self.by_node.retain(|_, (_, expires_at)| now < *expires_at);
-        let previous = self.by_node.insert(node, (reason.clone(), now + ttl));
-        previous.is_none().then_some(reason)
+        let previous = self.by_node.insert(node, (reason, now + ttl));
+        previous.is_none().then_some((event, message))
     }
 
     pub(crate) fn health_reasons(&self, now: Time) -> impl Iterator<Item = HealthReason> {

@@ -17,7 +17,6 @@
 //! 2. If the existing process responds, the retry is rejected with `CLONE`.
 //! 3. If it is silent for an election timeout, its connection is closed, and the retry passes.
 
-use raft_model::events::LogEvent;
 use raft_model::{Member, NodeId, StartNumber};
 use raft_wire::{HelloRejection, MemberState, PeerInfo};
 
@@ -306,14 +305,9 @@ impl<I: Io> Server<I> {
         // its location.
         let location =
             format!("at {} (connected from {})", peer_info.address, connection.remote_addr.ip());
-        let event = match kind {
-            IdConflictKind::CopiedDirectory | IdConflictKind::EmptyDirectory => {
-                LogEvent::SecondClaimant
-            }
-            IdConflictKind::OtherCluster => LogEvent::OtherCluster,
-        };
-        if let Some(reason) = serving.driver.record_id_conflict(self.now, node, kind, &location) {
-            self.logger.log(event, &reason.message);
+        let conflict = serving.driver.record_id_conflict(self.now, node, kind, &location);
+        if let Some((event, detail)) = conflict {
+            self.logger.log(event, &detail);
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use raft_model::events::HealthCode;
+use raft_model::events::{HealthCode, LogEvent};
 use raft_model::{Member, MemberInfo, MemberRole, NodeId, Time};
 use raft_storage::Quarantine;
 use raft_wire::HealthReason;
@@ -34,14 +34,14 @@ pub(crate) enum DataLoss {
 }
 
 impl MembershipManager {
-    /// Records that a second node is using a member's id. Returns the health problem if it is new.
+    /// Records that a second node is using a member's id. Returns what to log if that is new.
     pub(crate) fn record_id_conflict(
         &mut self,
         now: Time,
         node: NodeId,
         kind: IdConflictKind,
         location: &str,
-    ) -> Option<HealthReason> {
+    ) -> Option<(LogEvent, String)> {
         self.identity.id_conflicts.record(now, node, kind, location)
     }
 

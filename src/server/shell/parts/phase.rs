@@ -189,11 +189,9 @@ impl NodePhase {
     /// about its own state.
     pub(crate) fn data_loss_reason(&self, id: NodeId) -> Option<HealthReason> {
         let NodePhase::Bootstrapping(state) = self else { return None };
-        state.bootstrapper.has_lost_data().then(|| HealthReason {
-            code: HealthCode::DataLost.to_string(),
-            node: Some(id),
-            message: "it has lost its data or is new, so it has no vote".to_owned(),
-        })
+        let message = "it has lost its data or is new, so it has no vote";
+        let reason = || HealthReason::new(HealthCode::DataLost, Some(id), message.to_owned());
+        state.bootstrapper.has_lost_data().then(reason)
     }
 
     /// Returns whether the node is waiting for `raft-ctl members` to add it. That command must

@@ -19,7 +19,7 @@ use raft_ctl_core::exit::Exit;
 use raft_ctl_core::output::{
     self, DIM, ERROR_STYLE, JSON_VERSION, Output, SUCCESS_STYLE, Seconds, WARNING_STYLE, styled,
 };
-use raft_model::events::HealthCode;
+use raft_model::events::HealthCode::{self, BackupOld, Lagging, NoQuorum};
 use raft_storage::FileSystemType;
 use raft_wire::{HealthReason, StatusReply, StatusRole};
 use serde::Serialize;
@@ -204,10 +204,7 @@ pub(super) fn cluster_issues(cluster: &ClusterStatus) -> Vec<HealthIssue> {
         if lag_entries > MAX_LAG_ENTRIES && lag_time > MAX_LAG_TIME {
             let lag_entries = output::format_count(lag_entries);
             let lag_time = output::format_duration(lag_time);
-            add_issue(
-                HealthCode::Lagging,
-                format!("{name} is {lag_entries} entries and {lag_time} behind"),
-            );
+            add_issue(Lagging, format!("{name} is {lag_entries} entries and {lag_time} behind"));
         }
     }
     add_node_reported_issues(cluster, &mut issues);
@@ -238,7 +235,7 @@ fn check_quorum_and_members(cluster: &ClusterStatus, issues: &mut Vec<HealthIssu
         }
         Some(id) if !cluster.has_quorum() => {
             add_issue(
-                HealthCode::NoQuorum,
+                NoQuorum,
                 format!("node {id} leads, but no majority of the voters follows it"),
             );
         }
@@ -270,11 +267,7 @@ fn check_backups(directory: &Path) -> Option<HealthIssue> {
         Ok(None) => "there is no backup".to_owned(),
         Err(error) => format!("the backups can't be listed: {error}"),
     };
-    Some(HealthIssue::new(
-        HealthCode::BackupOld,
-        None,
-        format!("{}: {message}", directory.display()),
-    ))
+    Some(HealthIssue::new(BackupOld, None, format!("{}: {message}", directory.display())))
 }
 
 fn newest_backup_age(directory: &Path) -> io::Result<Option<Duration>> {
