@@ -135,8 +135,8 @@ pub fn reports_pending_join(rejection: &str) -> bool {
     rejection.contains(JOIN_PENDING_MARKER)
 }
 
-/// Corrects the advice in a rejection from a release up to 0.11. The directory that it says to empty
-/// may hold lost writes.
+/// Corrects the advice in a rejection from a release up to 0.11. The directory that it says to
+/// empty may hold lost writes.
 #[must_use]
 pub fn correct_rejection_advice(rejection: &str) -> String {
     rejection.replace("empty its data directory", "move its data directory aside,")
@@ -204,7 +204,8 @@ pub fn split_node_ids(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Formats the field `members` of the event `configuration`:
-/// `1 voter a:7001, 2 vacant learner b:7001`.
+/// `1 voter a:7001, 2 vacant learner b:7001`. A member is vacant if no data directory is assigned
+/// to it yet.
 #[must_use]
 pub fn format_members(configuration: &Configuration) -> String {
     let members = configuration.members().iter().map(|member| {

@@ -19,7 +19,7 @@ use raft_ctl_core::exit::Exit;
 use raft_ctl_core::output::{
     self, DIM, ERROR_STYLE, JSON_VERSION, Output, SUCCESS_STYLE, Seconds, WARNING_STYLE, styled,
 };
-use raft_model::events::HealthCode::{self, BackupOld, Lagging, NoQuorum};
+use raft_model::events::HealthCode::{self, BackupOld, Lagging};
 use raft_storage::FileSystemType;
 use raft_wire::{HealthReason, StatusReply, StatusRole};
 use serde::Serialize;
@@ -234,10 +234,8 @@ fn check_quorum_and_members(cluster: &ClusterStatus, issues: &mut Vec<HealthIssu
             add_issue(HealthCode::NoLeader, unreachable_message.unwrap_or_else(no_leader_message));
         }
         Some(id) if !cluster.has_quorum() => {
-            add_issue(
-                NoQuorum,
-                format!("node {id} leads, but no majority of the voters follows it"),
-            );
+            let message = format!("node {id} leads, but no majority of the voters follows it");
+            add_issue(HealthCode::NoQuorum, message);
         }
         Some(_) => {}
     }
