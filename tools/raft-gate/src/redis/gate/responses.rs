@@ -208,12 +208,8 @@ impl Gate {
             let call_index = executed_count - outcomes.len();
             match outcomes.next() {
                 Some(CallOutcome::Reply(reply)) => {
-                    self.record_call_report(
-                        id,
-                        &job.call,
-                        report.find_call(call_index),
-                        read_index,
-                    );
+                    let call_report = report.find_call(call_index);
+                    self.record_call_report(id, &job.call, call_report, read_index);
                     // For `BCAST` caches, invalidate keys again if their changes have overtaken
                     // this reply.
                     self.caches.repeat_broadcasts(
