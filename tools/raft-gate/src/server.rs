@@ -136,9 +136,19 @@ impl<I: Io> EventLoop<I> {
 
     /// Runs an iteration, after its events have been reported.
     pub fn run_iteration(&mut self, now: ClockReading) {
+        self.start_iteration(now);
+        self.finish_iteration(now);
+    }
+
+    /// The part of an iteration up to the periodic check of all clients. Returns whether that was due.
+    fn start_iteration(&mut self, now: ClockReading) -> bool {
         self.accept_connections();
         self.links.read(&mut self.gate, now.time);
-        self.handle_timeouts(now);
+        self.handle_timeouts(now)
+    }
+
+    fn finish_iteration(&mut self, now: ClockReading) {
+        self.handle_upstream_timeouts(now);
         self.read_clients(now);
         self.dispatch_work(now);
         self.write_clients(now);
@@ -146,7 +156,7 @@ impl<I: Io> EventLoop<I> {
         self.links.write(&mut self.gate, &io);
     }
 
-    /// When the next iteration is due if no event occurs. This may be in the past.
+    /// When the next iteration is due if no event occurs. `Time::ZERO` if work is pending.
     pub fn next_deadline(&self) -> Time {
         if self.has_pending_accepts || !self.ready_slots.is_empty() || self.gate.clients.has_woken()
         {
@@ -344,10 +354,12 @@ impl<I: Io> EventLoop<I> {
         self.close_client(slot, None);
     }
 
-    fn handle_timeouts(&mut self, now: ClockReading) {
+    /// Returns whether the clients were checked.
+    fn handle_timeouts(&mut self, now: ClockReading) -> bool {
         self.gate.update_cluster_info(&self.cluster);
         self.gate.handle_timeouts(now);
-        if self.next_check_at <= now.time {
+        let is_check_due = self.next_check_at <= now.time;
+        if is_check_due {
             // No event signals that a client is silent or that the etcd threads have finished, so
             // both are polled.
             self.next_check_at = now.time
@@ -357,6 +369,10 @@ impl<I: Io> EventLoop<I> {
             self.gate.fail_over_sentinel_clients();
             self.upstreams.close_idle(now.time);
         }
+        is_check_due
+    }
+
+    fn handle_upstream_timeouts(&mut self, now: ClockReading) {
         for index in 0..UPSTREAM_COUNT {
             let deadline = self.upstreams.get_mut(index).deadline();
             if deadline.is_some_and(|deadline| deadline <= now.time) {

@@ -87,19 +87,24 @@ impl Server {
             }
             self.advance_restart(now);
             self.poll_roster(now);
-            if self.event_loop.next_check_at <= now.time {
+            let has_checked_clients = self.event_loop.start_iteration(now);
+            if has_checked_clients {
                 self.resign_once_writes_are_answered(now.time);
             }
-            self.event_loop.run_iteration(now);
+            self.event_loop.finish_iteration(now);
         }
         self.finish()
     }
 
     fn wait(&mut self, events: &mut [Events; 2]) -> io::Result<()> {
+        let deadline = self.event_loop.next_deadline();
+        // A busy gate doesn't read the clock here.
+        let delay =
+            if deadline == Time::ZERO { Duration::ZERO } else { deadline.since(now().time) };
         let roster_wait = self.announcer.as_ref().map(|_| ANNOUNCE_INTERVAL);
         // The loop must wake up in time to feed the systemd watchdog.
         let limits = self.service_manager.max_wait().into_iter().chain(roster_wait);
-        let timeout = limits.fold(self.event_loop.next_deadline().since(now().time), Duration::min);
+        let timeout = limits.fold(delay, Duration::min);
         let is_cluster_busy = self.event_loop.upstreams.has_single_busy_batch();
         self.event_loop.io.poller.wait(events, timeout, is_cluster_busy)
     }

@@ -134,6 +134,7 @@ impl Gate {
         abandon_wait(slot, &mut self.clients, &mut self.registries, &mut self.outboxes, &self.env);
         self.caches.unsubscribe_all(slot, &mut self.clients, &mut self.registries);
         let client = self.clients.remove(slot);
+        self.registries.on_disconnect(client.id);
         // The client had commands in progress. Drop any unsent batch that has no connected client
         // left.
         if !client.is_idle() {

@@ -62,77 +62,77 @@ pub(crate) struct ClientTimer {
 /// A connection, without its socket.
 #[derive(Debug, Default)]
 pub(crate) struct Client {
-    pub(crate) id: ClientId,
+    pub(in crate::redis::gate) id: ClientId,
     pub(crate) address: String,
     /// The address to which the client connected.
     pub(crate) local_address: String,
     /// The host name that the client requested in its TLS handshake (SNI).
     pub(crate) server_name: Option<String>,
-    pub(crate) is_on_sentinel_port: bool,
-    pub(crate) awaited_refresh: Option<AwaitedRefresh>,
+    pub(in crate::redis::gate) is_on_sentinel_port: bool,
+    pub(in crate::redis::gate) awaited_refresh: Option<AwaitedRefresh>,
     /// Whether any of the client's commands has needed the cluster.
-    pub(crate) uses_cluster: bool,
+    pub(in crate::redis::gate) uses_cluster: bool,
     /// The user that the client acts as.
-    pub(crate) user: UserId,
+    pub(in crate::redis::gate) user: UserId,
     /// Whether `user` was an admin at the last admin check.
-    pub(crate) is_admin: bool,
+    pub(in crate::redis::gate) is_admin: bool,
     /// Whether the client must log in before it is served.
-    pub(crate) needs_login: bool,
+    pub(in crate::redis::gate) needs_login: bool,
     /// The received bytes of requests that have not started yet.
     pub(crate) input: RequestReader,
     /// The encoded replies that have not been written to the socket yet.
     pub(crate) output: ByteQueue,
     /// RESP2 or RESP3.
-    pub(crate) version: RespVersion,
-    pub(crate) database: Database,
+    pub(in crate::redis::gate) version: RespVersion,
+    pub(in crate::redis::gate) database: Database,
     /// The connection name that the client has set; empty if none.
-    pub(crate) name: Bytes,
+    pub(in crate::redis::gate) name: Bytes,
     /// The library name and version are set with `CLIENT SETINFO`.
-    pub(crate) library_name: Bytes,
-    pub(crate) library_version: Bytes,
+    pub(in crate::redis::gate) library_name: Bytes,
+    pub(in crate::redis::gate) library_version: Bytes,
     /// The name of the client's most recent command.
-    pub(crate) last_command: &'static str,
+    pub(in crate::redis::gate) last_command: &'static str,
     /// The open transaction. `Some` from `MULTI` until `EXEC` or `DISCARD`.
-    pub(crate) transaction: Option<TransactionQueue>,
-    pub(crate) watched: WatchedKeys,
-    pub(crate) state: ClientState,
+    pub(in crate::redis::gate) transaction: Option<TransactionQueue>,
+    pub(in crate::redis::gate) watched: WatchedKeys,
+    pub(in crate::redis::gate) state: ClientState,
     /// When the client last got a reply from the cluster. The timeout of resent calls is measured
     /// from this time.
-    pub(crate) last_reply_at: Time,
+    pub(in crate::redis::gate) last_reply_at: Time,
     /// `Some` while the client is blocked in a command such as `BLPOP`.
-    pub(crate) blocked: Option<Box<BlockedState>>,
-    pub(crate) subscriber: Subscriber,
+    pub(in crate::redis::gate) blocked: Option<Box<BlockedState>>,
+    pub(in crate::redis::gate) subscriber: Subscriber,
     /// `Some` while `CLIENT TRACKING` is on.
-    pub(crate) tracker: Option<Box<TrackingState>>,
-    pub(crate) reply_mode: ReplyMode,
+    pub(in crate::redis::gate) tracker: Option<Box<TrackingState>>,
+    pub(in crate::redis::gate) reply_mode: ReplyMode,
     /// The requests that have started but have no reply yet, oldest first.
-    pub(crate) pending_requests: VecDeque<PendingRequest>,
+    pub(in crate::redis::gate) pending_requests: VecDeque<PendingRequest>,
     /// Whether the client's last write failed with `UNKNOWN`.
-    pub(crate) has_unknown_outcome: bool,
+    pub(in crate::redis::gate) has_unknown_outcome: bool,
     /// The client's entry in `Clients::timers`, if any. `Clients::set_timer` keeps the two in sync.
     pub(super) timer: Option<ClientTimer>,
     /// Whether the client has closed its side of the connection. Some of its input may still be
     /// unread.
-    pub(crate) has_hung_up: bool,
+    pub(in crate::redis::gate) has_hung_up: bool,
     /// When the socket first reported the end of the input.
-    pub(crate) input_closed_at: Option<Time>,
+    pub(in crate::redis::gate) input_closed_at: Option<Time>,
     /// A parsed request that must wait for the earlier ones to complete. It starts before the
     /// requests in `input`.
-    pub(crate) deferred_request: Option<Request>,
+    pub(in crate::redis::gate) deferred_request: Option<Request>,
     /// Whether the deferred request needs a different batch kind than the earlier requests. This
     /// indicates a pipeline of mixed kinds, the rest of which then goes into one batch of kind
     /// `BatchKind::Executed`.
-    pub(crate) needs_other_batch_kind: bool,
-    pub(crate) backlog: InputBacklog,
-    pub(crate) pipeline: PipelineState,
+    pub(in crate::redis::gate) needs_other_batch_kind: bool,
+    pub(in crate::redis::gate) backlog: InputBacklog,
+    pub(in crate::redis::gate) pipeline: PipelineState,
     /// Set, and never cleared, once the client has sent too much without reading its replies.
-    pub(crate) discarding: Option<DiscardState>,
+    pub(in crate::redis::gate) discarding: Option<DiscardState>,
     /// Until this time the client's writes don't join direct batches (shared store transactions),
     /// because one was rejected.
-    pub(crate) direct_disabled_until: Time,
+    pub(in crate::redis::gate) direct_disabled_until: Time,
     /// The approximate memory usage of the requests in progress. Reset when the client is idle
     /// again.
-    pub(crate) in_flight_bytes: usize,
+    pub(in crate::redis::gate) in_flight_bytes: usize,
     /// The client's share of `Clients::client_memory`: the last result of
     /// [`Client::trim_and_measure`], plus the messages published since.
     pub(super) memory_bytes: usize,

@@ -134,6 +134,10 @@ impl Registries {
         }
     }
 
+    pub(crate) fn on_disconnect(&mut self, id: ClientId) {
+        self.new_pattern_subscribers.remove(&id);
+    }
+
     pub(crate) fn take_new_pattern_subscribers(&mut self) -> BTreeSet<ClientId> {
         std::mem::take(&mut self.new_pattern_subscribers)
     }

@@ -212,7 +212,6 @@ impl Registries {
         let confirmed_topics = TopicKind::ALL.into_iter().flat_map(|kind| subscriber.topics(kind));
         self.leave_topics(slot, pending_topics.chain(confirmed_topics), clients);
         self.leave_tracking_topics(slot, clients);
-        self.new_pattern_subscribers.remove(&clients[slot].id);
         subscriber.topic_bytes > 0
     }
 

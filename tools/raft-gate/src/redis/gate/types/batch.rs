@@ -52,13 +52,13 @@ pub(crate) enum BatchKind {
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     /// Identifies the batch, so that a client can add further commands to it.
-    pub(crate) id: u64,
-    pub(crate) user: UserId,
+    pub(in crate::redis::gate) id: u64,
+    pub(in crate::redis::gate) user: UserId,
     /// When the oldest command times out.
-    pub(crate) deadline: Time,
+    pub(in crate::redis::gate) deadline: Time,
     /// When the batch stops waiting for more commands. It waits only while another batch is in
     /// flight.
-    pub(crate) linger_deadline: Time,
+    pub(in crate::redis::gate) linger_deadline: Time,
     pub(crate) kind: BatchKind,
     /// The session's name and the sequence number, if a client has chosen them with `RAFT.ONCE`,
     /// the gate's command for exactly-once writes. Such a batch has only that command.
@@ -70,14 +70,14 @@ pub(crate) struct Batch {
     /// The execution statistics to request in `calls`, if the nodes turn out to support them.
     pub(crate) report_request: ReportRequest,
     /// One item per command, in insertion order.
-    pub(crate) items: Vec<BatchItem>,
+    pub(in crate::redis::gate) items: Vec<BatchItem>,
     /// Whether nothing else may be added.
-    pub(crate) is_closed: bool,
+    pub(in crate::redis::gate) is_closed: bool,
     /// Whether only the client that started the batch may add to it.
-    pub(crate) is_exclusive: bool,
+    pub(in crate::redis::gate) is_exclusive: bool,
     /// The batch isn't sent until the leader has confirmed all subscription changes up to this
     /// sequence number. The outbox sets it once, when it finds unconfirmed changes.
-    pub(crate) awaited_confirmation: Option<u64>,
+    pub(in crate::redis::gate) awaited_confirmation: Option<u64>,
     /// The digests of the scripts in `calls`, so that each script is sent once.
     script_digests: BTreeSet<Bytes>,
     /// How many steps were added to `transaction`.

@@ -88,6 +88,7 @@ impl UserTable {
             return false;
         }
         let user = &mut self.entries[id.slot];
+        assert_eq!(user.id, id, "stale user id: the slot was reused");
         user.client_count -= 1;
         let is_last_client = user.client_count == 0;
         if is_last_client && let Some(token) = self.entries.remove(id.slot).token_hash {
