@@ -202,9 +202,9 @@ impl<I: Io> EventLoop<I> {
                     socket.is_read_closed |= event.is_read_closed;
                     socket.is_readable |= event.is_readable || socket.is_read_closed;
                     if event.is_error {
-                        self.gate.on_hangup(slot);
+                        self.gate.blocking().on_hangup(slot);
                     } else if socket.is_read_closed {
-                        self.gate.on_input_closed(slot, now.time);
+                        self.gate.blocking().on_input_closed(slot, now.time);
                     }
                     self.schedule_client(slot);
                 }
@@ -324,11 +324,11 @@ impl<I: Io> EventLoop<I> {
             // Requests that arrived earlier are still executed.
             Err(_) => {
                 self.gate.clients[slot].is_closing = true;
-                self.gate.on_hangup(slot);
+                self.gate.blocking().on_hangup(slot);
             }
             Ok(ReadStatus::Closed) => {
                 self.gate.clients[slot].is_closing = true;
-                self.gate.on_input_closed(slot, now.time);
+                self.gate.blocking().on_input_closed(slot, now.time);
             }
         }
         Ok(())

@@ -20,7 +20,7 @@ impl<I: Io> EventLoop<I> {
     fn accept_from(&mut self, listener_index: usize) {
         let is_sentinel = self.io.is_sentinel_listener(listener_index);
         // Sentinel clients wait in the kernel's queue until the leader has sent its list of gates.
-        if is_sentinel && self.gate.is_awaiting_roster() {
+        if is_sentinel && self.gate.sentinel.is_awaiting_roster() {
             return;
         }
         for _ in 0..MAX_ACCEPTS_PER_ITERATION {

@@ -134,9 +134,9 @@ impl Server {
     pub(super) fn poll_roster(&mut self, now: ClockReading) {
         let Some(announcer) = &mut self.announcer else { return };
         let EventLoop { gate, has_pending_accepts, .. } = &mut self.event_loop;
-        announcer.request_refresh(gate.requested_refresh());
+        announcer.request_refresh(gate.sentinel.requested_refresh());
         while let Some(update) = announcer.poll_update() {
-            *has_pending_accepts |= gate.is_awaiting_roster();
+            *has_pending_accepts |= gate.sentinel.is_awaiting_roster();
             gate.on_roster_update(&update, now.time);
         }
     }

@@ -117,7 +117,7 @@ impl Server {
     fn announce_departure(&mut self, rank: u8) {
         match (&mut self.announcer, self.event_loop.gate.id_if_master()) {
             (Some(announcer), Some(_)) => {
-                announcer.announce_departure(rank, self.event_loop.gate.next_refresh())
+                announcer.announce_departure(rank, self.event_loop.gate.sentinel.next_refresh())
             }
             _ => self.announcer = None,
         }

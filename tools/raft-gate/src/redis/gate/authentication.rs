@@ -50,17 +50,14 @@ impl Gate {
             (owner, _) => {
                 self.clients.counters_mut().rejected_logins += 1;
                 let name = name.filter(|_| has_explicit_user).unwrap_or_default();
-                audit::record_wrong_password(
-                    &name,
-                    &self.clients[id.slot].address,
-                    owner.as_deref(),
-                );
-                return self.clients.finish_command(id, &login_error(needs_token), &self.env);
+                let address = &self.clients[id.slot].address;
+                audit::record_wrong_password(&name, address, owner.as_deref());
+                return self.finish_command(id, &login_error(needs_token));
             }
         };
         self.switch_user(id.slot, user);
         let reply = accept_login(id.slot, hello, &mut self.clients, &self.env);
-        self.clients.finish_command(id, &reply, &self.env);
+        self.finish_command(id, &reply);
     }
 
     /// Makes a client act as `user` from now on.

@@ -3,16 +3,15 @@
 use raft_commands::redis::{Args, Call, Database, ErrorCode, Reply, parse_integer};
 
 use super::Gate;
-use super::blocking::retry_or_end_wait;
 use super::calls::FLUSH_CURSOR_ZERO;
-use super::local::{finish_config_get, finish_config_set, info_reply, resume_tracking};
+use super::local::{finish_config_get, finish_config_set};
 use super::types::{CallJob, ClientId, Continuation, LocalCommand};
 
 impl Gate {
     /// Handles the reply to a call, or the error of its batch. This completes the client's command,
     /// unless it is an unfinished flush or a blocking command that is retried.
     pub(super) fn finish_call(&mut self, id: ClientId, job: CallJob, mut reply: Reply) {
-        let Gate { env, clients, registries, caches, calls, .. } = self;
+        let Gate { env, clients, calls, .. } = self;
         // A large reply is still encoded. It must be decoded if the gate needs to inspect its
         // items.
         if job.call.is_transaction
@@ -29,14 +28,14 @@ impl Gate {
         match job.continuation {
             Continuation::Reply => {}
             Continuation::Block(_) => {
-                return retry_or_end_wait(id, job, &reply, clients, registries, env);
+                return self.blocking().retry_or_end_wait(id, job, &reply);
             }
             Continuation::Scan => calls.shorten_cursor(clients[id.slot].user, &mut reply),
             Continuation::Flush => return self.continue_flush(id, job, reply),
             Continuation::Watch(keys) => reply = clients[id.slot].finish_watch(keys, reply),
             Continuation::Info(sections) => {
                 env.record_cluster_memory(&reply);
-                reply = info_reply(&sections, Some(&reply), clients, registries, caches, env);
+                reply = self.local().info_reply(&sections, Some(&reply));
             }
             Continuation::AdminCheck(args) => {
                 reply = self.resume_after_admin_check(id.slot, &args, reply)
@@ -44,13 +43,13 @@ impl Gate {
             Continuation::ConfigGet(patterns) => reply = finish_config_get(&patterns, reply, env),
             Continuation::ConfigSet(args) => reply = finish_config_set(&args, reply, env),
             Continuation::EnableTracking(request) => {
-                return resume_tracking(id, *request, reply, clients, registries, env);
+                return self.local().resume_tracking(id, *request, reply);
             }
             Continuation::Exec(local_commands) => {
                 self.complete_exec(id.slot, &job.call, local_commands, &mut reply)
             }
         }
-        self.clients.finish_command(id, &reply, &self.env);
+        self.finish_command(id, &reply);
     }
 
     /// Handles the reply to one step of `FLUSHDB` or `FLUSHALL`: sends the next step, or replies to
@@ -60,22 +59,20 @@ impl Gate {
         let cursor = &mut job.call.commands[0][2];
         match reply {
             Reply::Bulk(next_cursor) if next_cursor == FLUSH_CURSOR_ZERO => {
-                self.clients.finish_command(id, &Reply::OK, &self.env)
+                self.finish_command(id, &Reply::OK)
             }
             Reply::Bulk(next_cursor) => {
                 *cursor = next_cursor;
                 self.outboxes.resubmit(id.slot, job, &mut self.clients, &self.env);
             }
             // The first step has failed, so nothing was deleted.
-            error if *cursor == FLUSH_CURSOR_ZERO => {
-                self.clients.finish_command(id, &error, &self.env)
-            }
+            error if *cursor == FLUSH_CURSOR_ZERO => self.finish_command(id, &error),
             // Earlier steps have taken effect, so the error must not claim that nothing was done.
             error => {
                 let (code, _) = error.split_error().unwrap_or_default();
                 let message =
                     format!("some of the keys were deleted before the flush failed with {code}");
-                self.clients.finish_command(id, &ErrorCode::Unknown.reply(message), &self.env);
+                self.finish_command(id, &ErrorCode::Unknown.reply(message));
             }
         }
     }

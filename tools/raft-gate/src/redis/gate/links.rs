@@ -23,7 +23,7 @@ use raft_model::{Index, Time};
 use raft_wire::Consistency;
 
 use super::Gate;
-use super::blocking::unblock;
+use super::blocking::BlockingContext;
 use super::caches::MAX_EVICTIONS_PER_ITERATION;
 use super::clients::INVALIDATION_CHANNEL;
 use super::types::{ClientId, error_reply};
@@ -77,18 +77,17 @@ impl Gate {
     /// No leader has accepted the link. If the cluster just isn't ready, the clients keep waiting for the
     /// next attempt. Any other failure ends their waits and subscriptions.
     pub(crate) fn on_link_open_failed(&mut self, user: UserId, error: &ClientError) {
-        let Gate { env, clients, registries, outboxes, .. } = self;
         let reply = error_reply(error, user);
         if reply.error_code() == Some(ErrorCode::Loading) {
             return;
         }
-        let blocked_clients: Vec<ClientId> = registries[user].blocked_clients().collect();
+        let blocked_clients: Vec<ClientId> = self.registries[user].blocked_clients().collect();
         for id in blocked_clients {
-            clients.audit_if_unknown_user(id, &reply);
-            unblock(id.slot, reply.clone(), clients, registries, outboxes, env);
+            self.clients.audit_if_unknown_user(id, &reply);
+            self.blocking().unblock(id.slot, reply.clone());
         }
-        for topic in registries.user_topics(user) {
-            registries.reject_topic(user, &topic, &reply, clients, env);
+        for topic in self.registries.user_topics(user) {
+            self.registries.reject_topic(user, &topic, &reply, &mut self.clients, &self.env);
         }
     }
 
@@ -154,14 +153,8 @@ impl Gate {
                 }
                 LinkNotification::WaitRejected(ticket, rejection) => {
                     if let Some(id) = registries[user].take_waiter(ticket) {
-                        unblock(
-                            id.slot,
-                            rejection_reply(rejection),
-                            clients,
-                            registries,
-                            outboxes,
-                            env,
-                        );
+                        BlockingContext { clients, registries, outboxes, env }
+                            .unblock(id.slot, rejection_reply(rejection));
                     }
                 }
             }

@@ -10,9 +10,8 @@ use raft_commands::redis::{ArgError, Args, Database, Reply};
 use super::Gate;
 use super::clients::subscription_command;
 use super::local::{
-    defer_wait_if_probing, handle_client_command, handle_client_tracking, handle_config,
-    handle_ping, handle_wait, handle_waitaof, info_reply, mentions_notifications, render_metrics,
-    role_reply, set_reply_mode, start_config, start_info,
+    defer_wait_if_probing, handle_ping, handle_wait, handle_waitaof, mentions_notifications,
+    render_metrics, role_reply, set_reply_mode,
 };
 use super::sentinel::sentinel_role;
 use super::types::{
@@ -33,7 +32,7 @@ impl Gate {
         name: &str,
         args: &mut Args<'_>,
     ) -> HandlerResult {
-        let Gate { env, clients, registries, outboxes, caches, calls, logins, sentinel, .. } = self;
+        let Gate { env, clients, registries, outboxes, calls, logins, sentinel, .. } = self;
         match name {
             "quit" => {
                 clients[slot].quit();
@@ -50,17 +49,15 @@ impl Gate {
                 _ => Err(ArgError::Syntax),
             },
             "info" if clients[slot].is_on_sentinel_port => {
-                Ok(sentinel.sentinel_info(slot, args.remaining(), clients, env).into())
+                Ok(sentinel.sentinel_info(&clients[slot], args.remaining(), env).into())
             }
-            "info" => {
-                Ok(start_info(slot, args.remaining(), clients, registries, outboxes, caches, env))
-            }
-            "config" => match start_config(slot, args.remaining(), clients, outboxes, env)? {
+            "info" => Ok(self.local().start_info(slot, args.remaining())),
+            "config" => match self.local().start_config(slot, args.remaining())? {
                 Some(disposition) => Ok(disposition),
                 None => self.execute_immediately(slot, name, args).map(Disposition::Reply),
             },
             "client" if args.len() > 1 && args.consume_option("TRACKING") => {
-                handle_client_tracking(slot, args, clients, registries, outboxes, caches, env)
+                self.local().handle_client_tracking(slot, args)
             }
             "client" if args.len() == 2 && args.consume_option("REPLY") => {
                 set_reply_mode(&mut clients[slot], args).map(Disposition::Reply)
@@ -73,13 +70,10 @@ impl Gate {
             }
             "raft.once" => calls.start_once(slot, args, clients, outboxes, env),
             _ => match subscription_command(name) {
-                Some(command) => registries.start_subscription_change(
-                    slot,
-                    command,
-                    args.remaining(),
-                    clients,
-                    env,
-                ),
+                Some(command) => {
+                    let names = args.remaining();
+                    registries.start_subscription_change(slot, command, names, clients, env)
+                }
                 None => self.execute_immediately(slot, name, args).map(Disposition::Reply),
             },
         }
@@ -93,12 +87,11 @@ impl Gate {
         name: &str,
         args: &mut Args<'_>,
     ) -> ReplyResult {
-        let Gate { env, clients, registries, outboxes, caches, calls, slow_log, sentinel, .. } =
-            self;
+        let Gate { env, clients, calls, slow_log, sentinel, .. } = self;
         let client = &mut clients[slot];
         let raw_args = args.remaining();
         let reply = match name {
-            "ping" => handle_ping(slot, args, clients, env)?,
+            "ping" => handle_ping(client, args, env)?,
             "role" if client.is_on_sentinel_port => sentinel_role(env),
             "role" => role_reply(env),
             "sentinel" => sentinel.handle_sentinel_command(slot, args, clients, env)?,
@@ -122,9 +115,9 @@ impl Gate {
                 // `ACL WHOAMI`
                 _ => Reply::bulk(clients.users()[clients[slot].user].name.clone()),
             },
-            "client" => handle_client_command(slot, args, clients, registries, outboxes, env)?,
+            "client" => self.local().handle_client_command(slot, args)?,
             "command" => handle_command_query(args)?,
-            "config" => handle_config(args, clients, env)?,
+            "config" => self.local().handle_config(args)?,
             "slowlog" => slow_log.handle_command(args)?,
             // These are the replies of a Redis whose latency monitor is off. redis_exporter logs any error.
             "latency" => match parse_subcommand("latency", args)? {
@@ -133,13 +126,14 @@ impl Gate {
                 "latency|histogram" => Reply::Map(Vec::new()),
                 _ => help_reply("latency"),
             },
-            "wait" => handle_wait(slot, args, clients, env)?,
-            "waitaof" => handle_waitaof(slot, args, clients, env)?,
+            "wait" => handle_wait(client, args, env)?,
+            "waitaof" => handle_waitaof(client, args, env)?,
             "script" => calls.handle_script_command(args)?,
-            "info" => info_reply(args.remaining(), None, clients, registries, caches, env),
+            "info" => self.local().info_reply(args.remaining(), None),
             "raft.metrics" => Reply::verbatim(render_metrics(clients, env)),
             _ => return Err(ArgError::Other("this command isn't implemented yet")),
         };
+        let Gate { env, clients, slow_log, .. } = self;
         slow_log.log_untimed_command(slot, name.as_bytes(), raw_args, clients, env);
         Ok(reply)
     }
@@ -152,11 +146,8 @@ impl Gate {
         if !client.is_idle() {
             return Disposition::Deferred;
         }
-        let job = CallJob::new(
-            client.database,
-            vec!["raft.admin".into()],
-            Continuation::AdminCheck(args.into()),
-        );
+        let continuation = Continuation::AdminCheck(args.into());
+        let job = CallJob::new(client.database, vec!["raft.admin".into()], continuation);
         self.outboxes.submit(slot, BatchKind::Info, job, &mut self.clients, &self.env)
     }
 

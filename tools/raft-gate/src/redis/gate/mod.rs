@@ -32,7 +32,6 @@ mod links;
 mod local;
 mod local_commands;
 mod logins;
-mod loop_api;
 mod outbox;
 mod registry;
 mod requests;
@@ -51,7 +50,7 @@ use raft_client::ClientAuth;
 use raft_commands::redis::Reply;
 use raft_model::Time;
 
-use self::blocking::{abandon_wait, fire_timer, unblock, withdraw_abandoned_attempts};
+use self::blocking::BlockingContext;
 use self::caches::Caches;
 use self::calls::Calls;
 pub(crate) use self::clients::Client;
@@ -59,15 +58,15 @@ use self::clients::Clients;
 pub use self::environment::ClockReading;
 use self::environment::Environment;
 pub(crate) use self::environment::{GateSettings, SentinelSettings};
-use self::local::SlowLog;
+use self::local::{LocalContext, SlowLog};
 use self::logins::Logins;
 use self::outbox::Outboxes;
 use self::registry::Registries;
-use self::sentinel::Sentinel;
-use self::types::not_ready_reply;
+use self::sentinel::{Sentinel, fail_over_sentinel_clients};
 pub(crate) use self::types::{Batch, BatchKind, WorkItem};
+use self::types::{ClientId, not_ready_reply};
 pub(crate) use self::users::UserId;
-use crate::cluster::ClusterHealth;
+use crate::cluster::{ClusterHealth, ClusterInfo, RosterUpdate};
 
 /// The state of all Redis clients of the gate, divided into components.
 #[derive(Debug)]
@@ -81,7 +80,7 @@ pub(crate) struct Gate {
     calls: Calls,
     slow_log: SlowLog,
     logins: Logins,
-    sentinel: Sentinel,
+    pub(crate) sentinel: Sentinel,
 }
 
 impl Gate {
@@ -128,10 +127,36 @@ impl Gate {
         resources.into_iter().find_map(|(is_held, description)| is_held.then_some(description))
     }
 
+    pub(crate) const fn blocking(&mut self) -> BlockingContext<'_> {
+        let Gate { env, clients, registries, outboxes, .. } = self;
+        BlockingContext { clients, registries, outboxes, env }
+    }
+
+    const fn local(&mut self) -> LocalContext<'_> {
+        let Gate { env, clients, registries, outboxes, caches, .. } = self;
+        LocalContext { clients, registries, outboxes, caches, env }
+    }
+
+    pub(crate) fn connect(&mut self, address: String) -> ClientId {
+        self.clients.connect(address, &self.env)
+    }
+
+    /// Adds a client of the Sentinel port, unless that port is closed or full.
+    pub(crate) fn connect_sentinel_client(
+        &mut self,
+        address: String,
+        max_clients: usize,
+    ) -> Option<ClientId> {
+        if self.sentinel.is_port_closed() {
+            return None;
+        }
+        self.clients.connect_on_sentinel_port(address, max_clients, &self.env)
+    }
+
     /// Removes a connection. Its commands may still take effect if they were sent already, or if they share
     /// a batch with those of other clients.
     pub(crate) fn disconnect(&mut self, slot: usize) {
-        abandon_wait(slot, &mut self.clients, &mut self.registries, &mut self.outboxes, &self.env);
+        self.blocking().abandon_wait(slot);
         self.caches.unsubscribe_all(slot, &mut self.clients, &mut self.registries);
         let client = self.clients.remove(slot);
         self.registries.on_disconnect(client.id);
@@ -155,16 +180,16 @@ impl Gate {
         user: UserId,
         in_flight: impl Fn(BatchKind) -> usize,
     ) -> Option<WorkItem> {
-        let Gate { env, clients, registries, outboxes, .. } = self;
         // The subscription changes that the leader hasn't confirmed yet.
-        let unconfirmed = registries[user].unconfirmed_range();
+        let unconfirmed = self.registries[user].unconfirmed_range();
         loop {
-            let mut batch = outboxes.poll_write(user, &in_flight, unconfirmed, env.now())?;
-            withdraw_abandoned_attempts(&mut batch, clients, registries, outboxes, env);
+            let mut batch =
+                self.outboxes.poll_write(user, &in_flight, unconfirmed, self.env.now())?;
+            self.blocking().withdraw_abandoned_attempts(&mut batch);
             // If all its commands were withdrawn, the next batch is tried.
             if batch.command_count() > 0 {
-                clients.counters_mut().write_batches += 1;
-                return Some(outboxes.seal_batch(batch, env));
+                self.clients.counters_mut().write_batches += 1;
+                return Some(self.outboxes.seal_batch(batch, &self.env));
             }
         }
     }
@@ -194,13 +219,7 @@ impl Gate {
         }
         while let Some(client) = self.clients.due_timer(now.time) {
             // This also removes the timer.
-            fire_timer(
-                client,
-                &mut self.clients,
-                &mut self.registries,
-                &mut self.outboxes,
-                &self.env,
-            );
+            self.blocking().fire_timer(client);
         }
         self.maintain_caches(now.time);
         self.clients.wake_deferred();
@@ -219,11 +238,10 @@ impl Gate {
 
     /// Ends all blocking commands, because the gate shuts down.
     pub(crate) fn unblock_all(&mut self) {
-        let Gate { env, clients, registries, outboxes, .. } = self;
-        env.begin_shutdown();
-        let slots: Vec<usize> = clients.iter().map(|(slot, _)| slot).collect();
+        self.env.begin_shutdown();
+        let slots: Vec<usize> = self.clients.iter().map(|(slot, _)| slot).collect();
         for slot in slots {
-            unblock(slot, Reply::NullArray, clients, registries, outboxes, env);
+            self.blocking().unblock(slot, Reply::NullArray);
         }
     }
 
@@ -236,5 +254,35 @@ impl Gate {
     /// `last_served`.
     pub(crate) fn users_with_unsent_batches(&self, last_served: UserId) -> Vec<UserId> {
         self.outboxes.users_with_unsent_batches(last_served)
+    }
+
+    pub(crate) fn on_writes_delayed(&mut self, now: Time) {
+        self.outboxes.on_writes_delayed(now)
+    }
+
+    pub(crate) fn may_be_in_pipeline(&self, slot: usize, now: Time) -> bool {
+        self.clients.may_be_in_pipeline(slot, now, &self.env)
+    }
+
+    pub(crate) fn has_held_responses(&self) -> bool {
+        self.caches.has_held_responses()
+    }
+
+    pub(crate) fn update_cluster_info(&mut self, cluster: &ClusterInfo) {
+        self.env.update_cluster_info(cluster)
+    }
+
+    pub(crate) fn id_if_master(&self) -> Option<u64> {
+        self.sentinel.id_if_master(&self.env)
+    }
+
+    pub(crate) fn on_roster_update(&mut self, update: &RosterUpdate, now: Time) {
+        let Gate { env, clients, registries, outboxes, sentinel, .. } = self;
+        let mut context = BlockingContext { clients, registries, outboxes, env };
+        sentinel.on_roster_update(update, now, &mut context)
+    }
+
+    pub(crate) fn fail_over_sentinel_clients(&mut self) {
+        fail_over_sentinel_clients(&mut self.blocking())
     }
 }

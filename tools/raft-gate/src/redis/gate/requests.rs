@@ -259,13 +259,12 @@ impl Gate {
         {
             return self.start_direct(slot, &command, argv);
         }
+        let Gate { env, clients, outboxes, calls, .. } = self;
         match spec.name {
-            "multi" => handle_multi(slot, &mut self.clients),
-            "exec" => handle_exec(slot, &mut self.clients, &mut self.outboxes, &self.env),
-            "discard" => handle_discard(slot, &mut self.clients),
-            "watch" => {
-                handle_watch(slot, &argv[1..], &mut self.clients, &mut self.outboxes, &self.env)
-            }
+            "multi" => handle_multi(&mut clients[slot]),
+            "exec" => handle_exec(slot, clients, outboxes, env),
+            "discard" => handle_discard(&mut clients[slot]),
+            "watch" => handle_watch(slot, &argv[1..], clients, outboxes, env),
             // These commands needn't wait for the client's earlier ones. `start_request` keeps
             // their replies in order.
             "ping" | "echo" | "select" => {
@@ -277,14 +276,9 @@ impl Gate {
                 self.execute_immediately(slot, spec.name, args).map(Disposition::Reply)
             }
             // `RAFT.ONCE` needs its own batch, so it is handled with the local commands below.
-            _ if needs_cluster(spec, argv) && spec.name != "raft.once" => self.calls.start_call(
-                slot,
-                spec,
-                argv,
-                &mut self.clients,
-                &mut self.outboxes,
-                &self.env,
-            ),
+            _ if needs_cluster(spec, argv) && spec.name != "raft.once" => {
+                calls.start_call(slot, spec, argv, clients, outboxes, env)
+            }
             // The other local commands may change the connection state, so the earlier commands
             // must have completed.
             _ if !is_idle => Ok(Disposition::Deferred),

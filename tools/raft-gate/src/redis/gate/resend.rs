@@ -17,7 +17,6 @@ use raft_model::Time;
 use raft_wire::{RejectionCause, RejectionCode};
 
 use super::Gate;
-use super::blocking::end_wait;
 use super::clients::ClientState;
 use super::types::{Batch, BatchCommand, BatchKind, ClientId};
 use super::users::UserId;
@@ -61,17 +60,12 @@ impl Gate {
         let ResendContext { user, kind, .. } = context;
         // The sort is stable, so the calls of each client stay in order.
         remaining.sort_by_key(|(id, _)| served_clients.contains(id));
-        let mut batch = Batch::new(
-            self.outboxes.allocate_batch_id(),
-            user,
-            kind,
-            self.env.now() + self.env.timeout(),
-        );
+        let (now, timeout) = (self.env.now(), self.env.timeout());
+        let mut batch = Batch::new(self.outboxes.allocate_batch_id(), user, kind, now + timeout);
         // No other command may join, since it would have to wait for all of these calls.
         batch.is_closed = true;
         let max_output_bytes = self.clients.max_output_bytes();
-        let timeout = self.env.timeout();
-        let min_useful_deadline = self.env.now() + timeout / MIN_REMAINING_DIVISOR;
+        let min_useful_deadline = now + timeout / MIN_REMAINING_DIVISOR;
         // The clients that still have a pending call, which their later replies must follow.
         let mut pending_clients = BTreeSet::new();
         // The clients whose call was rejected for lack of time. None of their later calls may run.
@@ -81,14 +75,14 @@ impl Gate {
             // The command is an attempt of a blocking command, such as `BLPOP`, whose client has
             // been unblocked in the meantime. So it isn't resent.
             if let Some(reply) = client.take_final_reply() {
-                end_wait(id, &reply, &mut self.clients, &mut self.registries, &self.env);
+                self.blocking().end_wait(id, &reply);
                 continue;
             }
             let deadline = context.deadline.max(client.last_reply_at + timeout);
             match (command, &mut client.state) {
                 // The client has no earlier pending call, so its local reply can be sent now.
                 (BatchCommand::LocalReply(reply), _) if !pending_clients.contains(&id) => {
-                    self.clients.finish_command(id, &reply, &self.env);
+                    self.finish_command(id, &reply);
                     continue;
                 }
                 // Too little time remains, so the call is rejected.

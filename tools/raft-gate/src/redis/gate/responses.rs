@@ -21,7 +21,6 @@ use raft_state::kv::Response;
 use raft_wire::{RejectionCause, RejectionCode, ReplyBody};
 
 use super::Gate;
-use super::blocking::{block, disable_retries};
 use super::caches::{effective_read_index, sole_noloop_writer};
 use super::calls::{legacy_cached_reply, reused_seq_error};
 use super::environment::ClockReading;
@@ -65,19 +64,17 @@ impl Gate {
             }
             (work, Err(error)) => {
                 let reply = error_reply(&error, work.user());
-                // Blocking commands such as `BLPOP` are usually retried after a rejection. But only
-                // an operator can free disk space, so in this case they get the error.
-                if let WorkItem::Batch(batch) = &work
-                    && is_disk_full(&error)
-                {
-                    disable_retries(batch, &reply, &mut self.clients);
-                }
-                if let WorkItem::Batch(batch) = &work
-                    && matches!(error.cause(), Some(RejectionCause::ForeignSession))
-                {
-                    for item in &batch.items {
-                        if !matches!(item.source, ReplySource::Local(_)) {
-                            self.clients.audit_denial(item.client, Denial::ForeignSession);
+                if let WorkItem::Batch(batch) = &work {
+                    // Blocking commands such as `BLPOP` are usually retried after a rejection. But
+                    // only an operator can free disk space, so in this case they get the error.
+                    if is_disk_full(&error) {
+                        self.blocking().disable_retries(batch, &reply);
+                    }
+                    if matches!(error.cause(), Some(RejectionCause::ForeignSession)) {
+                        for item in &batch.items {
+                            if !matches!(item.source, ReplySource::Local(_)) {
+                                self.clients.audit_denial(item.client, Denial::ForeignSession);
+                            }
                         }
                     }
                 }
@@ -86,6 +83,10 @@ impl Gate {
             (work, Ok(_)) => self.fail_work(work, &Reply::UNREADABLE),
         }
         self.clients.send_invalidations();
+    }
+
+    pub(super) fn finish_command(&mut self, id: ClientId, reply: &Reply) {
+        self.clients.finish_command(id, reply, &self.env);
     }
 
     /// Replies to the commands of a batch that was applied at log index `index`.
@@ -127,9 +128,7 @@ impl Gate {
         if batch.kind != BatchKind::Direct {
             for (id, command) in batch.into_commands() {
                 match command {
-                    BatchCommand::LocalReply(reply) => {
-                        self.clients.finish_command(id, &reply, &self.env)
-                    }
+                    BatchCommand::LocalReply(reply) => self.finish_command(id, &reply),
                     BatchCommand::Job(job) => self.finish_call(id, job, error.clone()),
                 }
             }
@@ -137,10 +136,8 @@ impl Gate {
         }
         for item in &batch.items {
             match &item.source {
-                ReplySource::Local(reply) => {
-                    self.clients.finish_command(item.client, reply, &self.env)
-                }
-                _ => self.clients.finish_command(item.client, error, &self.env),
+                ReplySource::Local(reply) => self.finish_command(item.client, reply),
+                _ => self.finish_command(item.client, error),
             }
         }
     }
@@ -156,16 +153,12 @@ impl Gate {
             let (step_responses, rest) = remaining.split_at(item.step_count().min(remaining.len()));
             remaining = rest;
             match &item.source {
-                ReplySource::Local(reply) => {
-                    self.clients.finish_command(item.client, reply, &self.env)
+                ReplySource::Local(reply) => self.finish_command(item.client, reply),
+                ReplySource::Steps { steps, .. } => {
+                    self.finish_command(item.client, &(steps.build_reply)(step_responses))
                 }
-                ReplySource::Steps { steps, .. } => self.clients.finish_command(
-                    item.client,
-                    &(steps.build_reply)(step_responses),
-                    &self.env,
-                ),
                 ReplySource::Sequenced(expected) => match expected.build_reply(&responses) {
-                    Some(reply) => self.clients.finish_command(item.client, &reply, &self.env),
+                    Some(reply) => self.finish_command(item.client, &reply),
                     None => return self.handle_mismatched_response(batch, response),
                 },
                 ReplySource::Call(..) => unreachable!("a direct batch has no calls"),
@@ -192,15 +185,15 @@ impl Gate {
         let read_index = effective_read_index(&batch, index, &self.clients);
         let executed_count = outcomes.len();
         let is_complete = executed_count == sent_count;
-        let context =
-            ResendContext { user: batch.user, kind: batch.kind, deadline: batch.deadline };
+        let Batch { user, kind, deadline, .. } = batch;
+        let context = ResendContext { user, kind, deadline };
         let mut commands = batch.into_commands();
         // The clients that have received a reply. Only needed if calls must be resent.
         let mut served_clients = BTreeSet::new();
         while let Some((id, command)) = commands.next() {
             let job = match command {
                 BatchCommand::LocalReply(reply) => {
-                    self.clients.finish_command(id, &reply, &self.env);
+                    self.finish_command(id, &reply);
                     continue;
                 }
                 BatchCommand::Job(job) => job,
@@ -210,16 +203,10 @@ impl Gate {
                 Some(CallOutcome::Reply(reply)) => {
                     let call_report = report.find_call(call_index);
                     self.record_call_report(id, &job.call, call_report, read_index);
+                    let Gate { env, clients, registries, caches, .. } = self;
                     // For `BCAST` caches, invalidate keys again if their changes have overtaken
                     // this reply.
-                    self.caches.repeat_broadcasts(
-                        context.user,
-                        &job.call,
-                        read_index,
-                        &mut self.clients,
-                        &self.registries,
-                        &self.env,
-                    );
+                    caches.repeat_broadcasts(user, &job.call, read_index, clients, registries, env);
                     self.finish_call(id, job, reply);
                 }
                 // A blocking command found no data.
@@ -227,20 +214,10 @@ impl Gate {
                     // Blocked clients are served in ticket order: by log index, and then by the
                     // 1-based position of the call in the entry.
                     let position = call_index as u32 + 1;
-                    block(
-                        id,
-                        job,
-                        wait,
-                        WaitTicket(index, position),
-                        &mut self.clients,
-                        &mut self.registries,
-                        &self.env,
-                    );
+                    self.blocking().block(id, job, wait, WaitTicket(index, position));
                 }
                 // A command wrapped in `RAFT.ONCE` (exactly-once execution) never blocks.
-                Some(CallOutcome::Wait(_)) => {
-                    self.clients.finish_command(id, &Reply::NullArray, &self.env)
-                }
+                Some(CallOutcome::Wait(_)) => self.finish_command(id, &Reply::NullArray),
                 // The leader has stopped before this call.
                 None => {
                     let remaining =
@@ -267,13 +244,8 @@ impl Gate {
             self.slow_log.log_slow_call(id, call, duration, &self.clients, &self.env);
         }
         if call.is_tracked {
-            self.caches.track_reads(
-                id,
-                report.and_then(|report| report.read_keys.as_deref()),
-                read_index,
-                &mut self.clients,
-                &self.env,
-            );
+            let keys = report.and_then(|report| report.read_keys.as_deref());
+            self.caches.track_reads(id, keys, read_index, &mut self.clients, &self.env);
         }
     }
 
@@ -286,7 +258,7 @@ impl Gate {
         if let Ok(Response::Transacted { answers: responses, .. }) = Response::decode(response)
             && let Some(reply) = legacy_cached_reply(&batch, &responses)
         {
-            return self.clients.finish_command(batch.items[0].client, &reply, &self.env);
+            return self.finish_command(batch.items[0].client, &reply);
         }
         // A well-formed response to calls or to a store command belongs to a different command.
         let has_outcomes =

@@ -235,7 +235,7 @@ impl<T: Io> Upstream<T> {
         if never_blocks || (is_submitted && self.dispatcher.may_have_taken_effect()) {
             return;
         }
-        let has_shrunk = gate.withdraw_abandoned_attempts(batch);
+        let has_shrunk = gate.blocking().withdraw_abandoned_attempts(batch);
         // The dispatcher has an encoded copy of a submitted batch, which must be replaced.
         if has_shrunk && is_submitted {
             // The length needs no second check: the batch passed it when it was longer.

@@ -42,6 +42,14 @@ const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeouts are capped at about 100 years, so that deadlines don't overflow.
 const MAX_TIMEOUT: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
+/// The components that blocking commands use. They have no state of their own.
+pub(crate) struct BlockingContext<'a> {
+    pub(super) clients: &'a mut Clients,
+    pub(super) registries: &'a mut Registries,
+    pub(super) outboxes: &'a mut Outboxes,
+    pub(super) env: &'a Environment,
+}
+
 impl Client {
     /// Takes the reply that ends the client's wait, if no further attempt is to be made.
     pub(crate) fn take_final_reply(&mut self) -> Option<Reply> {
@@ -80,293 +88,232 @@ impl Client {
     }
 }
 
-/// Blocks a client whose attempt has found nothing. `attempt_ticket` holds the attempt's log
-/// index and the call's position in that entry. It becomes the client's ticket, unless the
-/// client already has one.
-pub(crate) fn block(
-    id: ClientId,
-    mut job: CallJob,
-    wait: WaitCondition,
-    attempt_ticket: WaitTicket,
-    clients: &mut Clients,
-    registries: &mut Registries,
-    env: &Environment,
-) {
-    let Some(client) = clients.client_mut(id) else { return };
-    // The arguments are copied, since the originals would keep their receive buffers alive.
-    let copy_args = |args: &[Bytes]| args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
-    // A first attempt leaves elements for the clients that wait already. Later attempts needn't.
-    job.call.is_first_attempt = false;
-    let args = &mut job.call.commands[0];
-    // The leader may have rewritten the command for the next attempt, as for the `$` of `XREAD`.
-    *args = copy_args(if wait.retry_command.is_empty() { args } else { &wait.retry_command });
-    let condition = WakeCondition::for_command(wait.kind, &args[0]);
-    let ticket = client.waiter().map_or(attempt_ticket, |waiter| waiter.ticket);
-    let WaitTicket(attempt_index, _) = attempt_ticket;
-    let waiter = Waiter { ticket, condition, attempt_index, keys: copy_args(&wait.keys) };
-    let blocked = client.blocked.get_or_insert_default();
-    blocked.waiter = Some(waiter.clone());
-    blocked.last_rejection = None;
-    let user = client.user;
-    // The waiter must fit into one request to the leader.
-    if waiter.weight() > MAX_UPDATE_WEIGHT {
-        return end_wait(
-            id,
-            &Reply::error("the command waits for too many keys"),
-            clients,
-            registries,
-            env,
-        );
-    }
-    // The leader will wake the client, so no retry is scheduled.
-    let retry_at = None;
-    let is_parked = park(id, job, wait.timeout, retry_at, clients, registries, env);
-    if is_parked {
-        registries[user].add_waiter(id, waiter);
-    }
-}
-
-/// Handles the reply to an attempt, or the error of its batch. While the cluster isn't ready, the
-/// gate keeps the client blocked and retries. Any other reply ends the wait.
-pub(crate) fn retry_or_end_wait(
-    id: ClientId,
-    job: CallJob,
-    reply: &Reply,
-    clients: &mut Clients,
-    registries: &mut Registries,
-    env: &Environment,
-) {
-    // If earlier commands of the pipeline were rejected, this one must not be executed.
-    let may_retry = reply.error_code() == Some(ErrorCode::Loading)
-        && clients[id.slot].pipeline.rejection_reply().is_none();
-    if !may_retry {
-        return end_wait(id, reply, clients, registries, env);
-    }
-    let Some(timeout) = parse_timeout(&job.call.commands[0]) else {
-        return end_wait(id, reply, clients, registries, env);
-    };
-    // In Redis, 0 means no timeout.
-    let timeout = if timeout.is_zero() { None } else { Some(timeout) };
-    let blocked = clients[id.slot].blocked.get_or_insert_default();
-    blocked.last_rejection = Some(reply.clone());
-    let retry_at = Some(env.now() + RETRY_DELAY);
-    park(id, job, timeout, retry_at, clients, registries, env);
-}
-
-/// Makes the blocking commands of a rejected batch fail with `error` instead of being retried.
-pub(crate) fn disable_retries(batch: &Batch, error: &Reply, clients: &mut Clients) {
-    for id in batch.blocking_clients() {
-        if let Some(client) = clients.client_mut(id) {
-            client.blocked.get_or_insert_default().final_reply = Some(error.clone());
+impl BlockingContext<'_> {
+    /// Blocks a client whose attempt has found nothing. `attempt_ticket` holds the attempt's log
+    /// index and the call's position in that entry. It becomes the client's ticket, unless the
+    /// client already has one.
+    pub(super) fn block(
+        &mut self,
+        id: ClientId,
+        mut job: CallJob,
+        wait: WaitCondition,
+        attempt_ticket: WaitTicket,
+    ) {
+        let Some(client) = self.clients.client_mut(id) else { return };
+        // The arguments are copied, since the originals would keep their receive buffers alive.
+        let copy_args =
+            |args: &[Bytes]| args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
+        // A first attempt leaves elements for the clients that wait already. Later attempts needn't.
+        job.call.is_first_attempt = false;
+        let args = &mut job.call.commands[0];
+        // The leader may have rewritten the command for the next attempt, as for the `$` of `XREAD`.
+        *args = copy_args(if wait.retry_command.is_empty() { args } else { &wait.retry_command });
+        let condition = WakeCondition::for_command(wait.kind, &args[0]);
+        let ticket = client.waiter().map_or(attempt_ticket, |waiter| waiter.ticket);
+        let WaitTicket(attempt_index, _) = attempt_ticket;
+        let waiter = Waiter { ticket, condition, attempt_index, keys: copy_args(&wait.keys) };
+        let blocked = client.blocked.get_or_insert_default();
+        blocked.waiter = Some(waiter.clone());
+        blocked.last_rejection = None;
+        let user = client.user;
+        // The waiter must fit into one request to the leader.
+        if waiter.weight() > MAX_UPDATE_WEIGHT {
+            return self.end_wait(id, &Reply::error("the command waits for too many keys"));
+        }
+        // The leader will wake the client, so no retry is scheduled.
+        let retry_at = None;
+        let is_parked = self.park(id, job, wait.timeout, retry_at);
+        if is_parked {
+            self.registries[user].add_waiter(id, waiter);
         }
     }
-}
 
-/// Parks a client until it is woken, or until `retry_at`. Returns false if its wait has ended
-/// instead. `timeout` is measured from the command's arrival, and `None` means forever.
-fn park(
-    id: ClientId,
-    job: CallJob,
-    timeout: Option<Duration>,
-    retry_at: Option<Time>,
-    clients: &mut Clients,
-    registries: &mut Registries,
-    env: &Environment,
-) -> bool {
-    let client = &mut clients[id.slot];
-    let deadline =
-        job.blocking_since().zip(timeout).map(|(since, timeout)| since + timeout.min(MAX_TIMEOUT));
-    let has_timed_out = deadline.is_some_and(|deadline| deadline <= env.now());
-    let should_end = has_timed_out || client.has_hung_up || env.is_stopping();
-    let blocked = client.blocked.get_or_insert_default();
-    blocked.deadline = deadline;
-    if let Some(reply) = blocked.final_reply.take() {
-        end_wait(id, &reply, clients, registries, env);
-        return false;
-    }
-    if should_end {
-        let reply = blocked.take_timeout_reply();
-        end_wait(id, &reply, clients, registries, env);
-        return false;
-    }
-    blocked.job = Some(job);
-    client.state = ClientState::Suspended;
-    let wake_at = deadline.into_iter().chain(retry_at).min();
-    clients.set_timer(id.slot, wake_at);
-    // Published messages may have been held back during the attempt, and can be sent now.
-    clients.wake(id);
-    true
-}
-
-/// Handles a client's timer: its command times out, or its next attempt is due.
-pub(crate) fn fire_timer(
-    id: ClientId,
-    clients: &mut Clients,
-    registries: &mut Registries,
-    outboxes: &mut Outboxes,
-    env: &Environment,
-) {
-    clients.set_timer(id.slot, None);
-    let Some(blocked) = &mut clients[id.slot].blocked else {
-        // A client that isn't blocked has a timer only while it changes its subscriptions.
-        return registries.abort_subscription_change(id, &not_ready_reply(), clients, env);
-    };
-    if blocked.deadline.is_some_and(|deadline| deadline <= env.now()) {
-        let reply = blocked.take_timeout_reply();
-        end_wait(id, &reply, clients, registries, env);
-    } else if let Some(job) = blocked.job.take() {
-        outboxes.resubmit(id.slot, job, clients, env);
-    }
-}
-
-/// Ends a client's blocking command with this reply.
-pub(crate) fn end_wait(
-    id: ClientId,
-    reply: &Reply,
-    clients: &mut Clients,
-    registries: &mut Registries,
-    env: &Environment,
-) {
-    let prefers_disconnect = prefers_disconnect(&clients[id.slot], reply, clients, env);
-    let client = &mut clients[id.slot];
-    if prefers_disconnect {
-        client.close_without_reply();
-    }
-    if client.blocked.is_some() {
-        client.discard_input_if_hung_up();
-    }
-    clear_blocked_state(id.slot, clients, registries);
-    clients.finish_command(id, reply, env);
-}
-
-/// Whether to close the connection instead of sending `reply`, because the reply would crash a
-/// client application that would survive a lost connection.
-fn prefers_disconnect(
-    client: &Client,
-    reply: &Reply,
-    clients: &Clients,
-    env: &Environment,
-) -> bool {
-    let has_timeout = client.blocked.as_ref().is_some_and(|blocked| blocked.deadline.is_some());
-    match reply {
-        // Applications don't expect nil from a command without a timeout.
-        Reply::NullArray => client.must_reconnect && !has_timeout,
-        // Celery exits on this error, although another gate may work.
-        _ => reply.error_code() == Some(ErrorCode::Unknown) && clients.uses_sentinel(client, env),
-    }
-}
-
-/// Removes the client's blocked state, its waiter and its timer, without a reply.
-fn clear_blocked_state(slot: usize, clients: &mut Clients, registries: &mut Registries) {
-    let client = &mut clients[slot];
-    let Some(blocked) = client.blocked.take() else { return };
-    if let Some(Waiter { ticket, .. }) = blocked.waiter {
-        registries[client.user].remove_waiter(ticket);
-    }
-    clients.set_timer(slot, None);
-}
-
-/// Interrupts a client's wait with `reply`. An attempt that was already sent may pop an
-/// element, which must not be lost. In that case, the client gets `reply` only if the attempt
-/// finds nothing.
-pub(crate) fn unblock(
-    slot: usize,
-    reply: Reply,
-    clients: &mut Clients,
-    registries: &mut Registries,
-    outboxes: &mut Outboxes,
-    env: &Environment,
-) {
-    let Client { id, user, state, blocked: Some(blocked), .. } = &mut clients[slot] else {
-        return;
-    };
-    let id = *id;
-    // The client is parked, or its attempt is held back until it reads its replies.
-    let is_unsent = blocked.job.is_some() || matches!(state, ClientState::Throttled { .. });
-    if is_unsent {
-        return end_wait(id, &reply, clients, registries, env);
-    }
-    // Otherwise the attempt is in a batch, which may still be in the outbox.
-    let was_withdrawn = outboxes.withdraw(*user, id);
-    if was_withdrawn {
-        end_wait(id, &reply, clients, registries, env);
-    } else {
-        blocked.final_reply = Some(reply);
-    }
-}
-
-/// Removes the attempts of clients that have hung up or disconnected, so that nothing is popped
-/// for them. The batch must be known to have had no effect. Returns whether any attempt was
-/// removed.
-pub(crate) fn withdraw_abandoned_attempts(
-    batch: &mut Batch,
-    clients: &mut Clients,
-    registries: &mut Registries,
-    outboxes: &Outboxes,
-    env: &Environment,
-) -> bool {
-    let (now, delayed_at) = (env.now(), outboxes.writes_delayed_at());
-    let old_call_count = batch.calls.calls.len();
-    for id in batch.blocking_clients() {
-        if clients
-            .client_mut(id)
-            .is_some_and(|client| !client.has_abandoned_attempt(now, delayed_at))
-        {
-            continue;
+    /// Handles the reply to an attempt, or the error of its batch. While the cluster isn't ready, the
+    /// gate keeps the client blocked and retries. Any other reply ends the wait.
+    pub(super) fn retry_or_end_wait(&mut self, id: ClientId, job: CallJob, reply: &Reply) {
+        // If earlier commands of the pipeline were rejected, this one must not be executed.
+        let may_retry = reply.error_code() == Some(ErrorCode::Loading)
+            && self.clients[id.slot].pipeline.rejection_reply().is_none();
+        if !may_retry {
+            return self.end_wait(id, reply);
         }
-        batch.remove_last_call(id);
-        let Some(client) = clients.client_mut(id) else { continue };
-        client.discard_input_if_hung_up();
-        let has_earlier_commands = batch.clients().any(|other| other == id);
-        if has_earlier_commands {
-            // The reply must follow the replies to the earlier commands.
-            batch.add(id, BatchCommand::LocalReply(Reply::NullArray));
+        let Some(timeout) = parse_timeout(&job.call.commands[0]) else {
+            return self.end_wait(id, reply);
+        };
+        // In Redis, 0 means no timeout.
+        let timeout = if timeout.is_zero() { None } else { Some(timeout) };
+        let blocked = self.clients[id.slot].blocked.get_or_insert_default();
+        blocked.last_rejection = Some(reply.clone());
+        let retry_at = Some(self.env.now() + RETRY_DELAY);
+        self.park(id, job, timeout, retry_at);
+    }
+
+    /// Makes the blocking commands of a rejected batch fail with `error` instead of being retried.
+    pub(super) fn disable_retries(&mut self, batch: &Batch, error: &Reply) {
+        for id in batch.blocking_clients() {
+            if let Some(client) = self.clients.client_mut(id) {
+                client.blocked.get_or_insert_default().final_reply = Some(error.clone());
+            }
+        }
+    }
+
+    /// Parks a client until it is woken, or until `retry_at`. Returns false if its wait has ended
+    /// instead. `timeout` is measured from the command's arrival, and `None` means forever.
+    fn park(
+        &mut self,
+        id: ClientId,
+        job: CallJob,
+        timeout: Option<Duration>,
+        retry_at: Option<Time>,
+    ) -> bool {
+        let client = &mut self.clients[id.slot];
+        let timeout = timeout.map(|timeout| timeout.min(MAX_TIMEOUT));
+        let deadline = job.blocking_since().zip(timeout).map(|(since, timeout)| since + timeout);
+        let has_timed_out = deadline.is_some_and(|deadline| deadline <= self.env.now());
+        let should_end = has_timed_out || client.has_hung_up || self.env.is_stopping();
+        let blocked = client.blocked.get_or_insert_default();
+        blocked.deadline = deadline;
+        if let Some(reply) = blocked.final_reply.take() {
+            self.end_wait(id, &reply);
+            return false;
+        }
+        if should_end {
+            let reply = blocked.take_timeout_reply();
+            self.end_wait(id, &reply);
+            return false;
+        }
+        blocked.job = Some(job);
+        client.state = ClientState::Suspended;
+        let wake_at = deadline.into_iter().chain(retry_at).min();
+        self.clients.set_timer(id.slot, wake_at);
+        // Published messages may have been held back during the attempt, and can be sent now.
+        self.clients.wake(id);
+        true
+    }
+
+    /// Handles a client's timer: its command times out, or its next attempt is due.
+    pub(super) fn fire_timer(&mut self, id: ClientId) {
+        self.clients.set_timer(id.slot, None);
+        let Some(blocked) = &mut self.clients[id.slot].blocked else {
+            // A client that isn't blocked has a timer only while it changes its subscriptions.
+            let error = not_ready_reply();
+            return self.registries.abort_subscription_change(id, &error, self.clients, self.env);
+        };
+        if blocked.deadline.is_some_and(|deadline| deadline <= self.env.now()) {
+            let reply = blocked.take_timeout_reply();
+            self.end_wait(id, &reply);
+        } else if let Some(job) = blocked.job.take() {
+            self.outboxes.resubmit(id.slot, job, self.clients, self.env);
+        }
+    }
+
+    /// Ends a client's blocking command with this reply.
+    pub(super) fn end_wait(&mut self, id: ClientId, reply: &Reply) {
+        let prefers_disconnect = self.prefers_disconnect(&self.clients[id.slot], reply);
+        let client = &mut self.clients[id.slot];
+        if prefers_disconnect {
+            client.close_without_reply();
+        }
+        if client.blocked.is_some() {
+            client.discard_input_if_hung_up();
+        }
+        self.clear_blocked_state(id.slot);
+        self.clients.finish_command(id, reply, self.env);
+    }
+
+    /// Whether to close the connection instead of sending `reply`, because the reply would crash a
+    /// client application that would survive a lost connection.
+    fn prefers_disconnect(&self, client: &Client, reply: &Reply) -> bool {
+        let has_timeout = client.blocked.as_ref().is_some_and(|blocked| blocked.deadline.is_some());
+        match reply {
+            // Applications don't expect nil from a command without a timeout.
+            Reply::NullArray => client.must_reconnect && !has_timeout,
+            // Celery exits on this error, although another gate may work.
+            _ => {
+                reply.error_code() == Some(ErrorCode::Unknown)
+                    && self.clients.uses_sentinel(client, self.env)
+            }
+        }
+    }
+
+    /// Removes the client's blocked state, its waiter and its timer, without a reply.
+    fn clear_blocked_state(&mut self, slot: usize) {
+        let client = &mut self.clients[slot];
+        let Some(blocked) = client.blocked.take() else { return };
+        if let Some(Waiter { ticket, .. }) = blocked.waiter {
+            self.registries[client.user].remove_waiter(ticket);
+        }
+        self.clients.set_timer(slot, None);
+    }
+
+    /// Interrupts a client's wait with `reply`. An attempt that was already sent may pop an
+    /// element, which must not be lost. In that case, the client gets `reply` only if the attempt
+    /// finds nothing.
+    pub(super) fn unblock(&mut self, slot: usize, reply: Reply) {
+        let Client { id, user, state, blocked: Some(blocked), .. } = &mut self.clients[slot] else {
+            return;
+        };
+        let id = *id;
+        // The client is parked, or its attempt is held back until it reads its replies.
+        let is_unsent = blocked.job.is_some() || matches!(state, ClientState::Throttled { .. });
+        if is_unsent {
+            return self.end_wait(id, &reply);
+        }
+        // Otherwise the attempt is in a batch, which may still be in the outbox.
+        let was_withdrawn = self.outboxes.withdraw(*user, id);
+        if was_withdrawn {
+            self.end_wait(id, &reply);
         } else {
-            end_wait(id, &Reply::NullArray, clients, registries, env);
+            blocked.final_reply = Some(reply);
         }
     }
-    batch.calls.calls.len() < old_call_count
-}
 
-/// The client has closed its side of the connection.
-pub(crate) fn on_input_closed(
-    slot: usize,
-    now: Time,
-    clients: &mut Clients,
-    registries: &mut Registries,
-    outboxes: &mut Outboxes,
-    env: &Environment,
-) {
-    if !clients[slot].has_hung_up {
-        on_hangup(slot, clients, registries, outboxes, env);
-        clients[slot].input_closed_at = Some(now);
+    /// Removes the attempts of clients that have hung up or disconnected, so that nothing is popped
+    /// for them. The batch must be known to have had no effect. Returns whether any attempt was
+    /// removed.
+    pub(crate) fn withdraw_abandoned_attempts(&mut self, batch: &mut Batch) -> bool {
+        let (now, delayed_at) = (self.env.now(), self.outboxes.writes_delayed_at());
+        let old_call_count = batch.calls.calls.len();
+        for id in batch.blocking_clients() {
+            let client = self.clients.client_mut(id);
+            if client.is_some_and(|client| !client.has_abandoned_attempt(now, delayed_at)) {
+                continue;
+            }
+            batch.remove_last_call(id);
+            let Some(client) = self.clients.client_mut(id) else { continue };
+            client.discard_input_if_hung_up();
+            let has_earlier_commands = batch.clients().any(|other| other == id);
+            if has_earlier_commands {
+                // The reply must follow the replies to the earlier commands.
+                batch.add(id, BatchCommand::LocalReply(Reply::NullArray));
+            } else {
+                self.end_wait(id, &Reply::NullArray);
+            }
+        }
+        batch.calls.calls.len() < old_call_count
     }
-}
 
-/// The client's connection has failed, or is about to be closed.
-pub(crate) fn on_hangup(
-    slot: usize,
-    clients: &mut Clients,
-    registries: &mut Registries,
-    outboxes: &mut Outboxes,
-    env: &Environment,
-) {
-    clients[slot].input_closed_at = None;
-    clients[slot].has_hung_up = true;
-    unblock(slot, Reply::NullArray, clients, registries, outboxes, env);
-}
+    /// The client has closed its side of the connection.
+    pub(crate) fn on_input_closed(&mut self, slot: usize, now: Time) {
+        if !self.clients[slot].has_hung_up {
+            self.on_hangup(slot);
+            self.clients[slot].input_closed_at = Some(now);
+        }
+    }
 
-/// Ends the wait of a client that is being disconnected. `unblock` can't end the wait while an
-/// attempt is in flight, so any remaining state is cleared here.
-pub(crate) fn abandon_wait(
-    slot: usize,
-    clients: &mut Clients,
-    registries: &mut Registries,
-    outboxes: &mut Outboxes,
-    env: &Environment,
-) {
-    unblock(slot, Reply::NullArray, clients, registries, outboxes, env);
-    clear_blocked_state(slot, clients, registries);
+    /// The client's connection has failed, or is about to be closed.
+    pub(crate) fn on_hangup(&mut self, slot: usize) {
+        self.clients[slot].input_closed_at = None;
+        self.clients[slot].has_hung_up = true;
+        self.unblock(slot, Reply::NullArray);
+    }
+
+    /// Ends the wait of a client that is being disconnected. `unblock` can't end the wait while an
+    /// attempt is in flight, so any remaining state is cleared here.
+    pub(super) fn abandon_wait(&mut self, slot: usize) {
+        self.unblock(slot, Reply::NullArray);
+        self.clear_blocked_state(slot);
+    }
 }
 
 /// The `INFO` lines about this gate's blocked clients.

@@ -19,7 +19,9 @@ use crate::redis::gate::clients::{
 };
 use crate::redis::gate::environment::Environment;
 use crate::redis::gate::outbox::Outboxes;
-use crate::redis::gate::types::{BatchKind, CallJob, Continuation, Disposition, HandlerResult};
+use crate::redis::gate::types::{
+    Batch, BatchKind, CallJob, Continuation, Disposition, HandlerResult,
+};
 
 /// The memory limit for a connection's watched keys.
 const MAX_WATCHED_BYTES: usize = 8 << 20;
@@ -60,13 +62,12 @@ impl Calls {
         let are_scripts_known =
             if is_call { self.prepare_command(spec, &mut args, &mut scripts, env)? } else { true };
         let queue = clients[slot].transaction.as_mut().expect("MULTI was called");
-        queue.push(spec, args, is_call, scripts, are_scripts_known)?;
+        queue.push(spec, args, is_call, are_scripts_known.then_some(scripts))?;
         Ok(Reply::Status("QUEUED".into()).into())
     }
 }
 
-pub(crate) fn handle_multi(slot: usize, clients: &mut Clients) -> HandlerResult {
-    let client = &mut clients[slot];
+pub(crate) fn handle_multi(client: &mut Client) -> HandlerResult {
     if client.transaction.is_some() {
         return Ok(Reply::error("MULTI calls can not be nested").into());
     }
@@ -74,8 +75,7 @@ pub(crate) fn handle_multi(slot: usize, clients: &mut Clients) -> HandlerResult 
     Ok(Reply::OK.into())
 }
 
-pub(crate) fn handle_discard(slot: usize, clients: &mut Clients) -> HandlerResult {
-    let client = &mut clients[slot];
+pub(crate) fn handle_discard(client: &mut Client) -> HandlerResult {
     client.transaction.take().ok_or(ArgError::Other("DISCARD without MULTI"))?;
     client.watched.clear();
     Ok(Reply::OK.into())
@@ -135,24 +135,13 @@ pub(crate) fn handle_exec(
     let client = &clients[slot];
     let queue = client.transaction.as_ref().ok_or(ArgError::Other("EXEC without MULTI"))?;
     let call_bytes = queue.memory_bytes + client.watched.memory_bytes;
-    let kind = outboxes.choose_batch_kind(
-        slot,
-        if queue.has_write { BatchKind::Executed } else { BatchKind::Read },
-        clients,
-    );
+    let preferred_kind = if queue.has_write { BatchKind::Executed } else { BatchKind::Read };
+    let kind = outboxes.choose_batch_kind(slot, preferred_kind, clients);
     // `take_transaction` can't be undone. So if the client has earlier commands in a batch, first make
     // sure that the transaction can join them.
-    if !clients[slot].is_idle() {
-        let batch = outboxes.join_batch(
-            slot,
-            kind,
-            |batch| batch.has_capacity_for_call(call_bytes),
-            clients,
-            env,
-        );
-        if batch.is_none() {
-            return Ok(Disposition::Deferred);
-        }
+    let fits = |batch: &Batch| batch.has_capacity_for_call(call_bytes);
+    if !clients[slot].is_idle() && outboxes.join_batch(slot, kind, fits, clients, env).is_none() {
+        return Ok(Disposition::Deferred);
     }
     Ok(match clients[slot].take_transaction()? {
         // An empty transaction without watched keys doesn't need the cluster.

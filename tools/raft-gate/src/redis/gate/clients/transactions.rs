@@ -68,18 +68,19 @@ pub(crate) enum PreparedTransaction {
 }
 
 impl TransactionQueue {
-    /// Adds a command, which the nodes execute if `is_call`.
+    /// Adds a command, which the nodes execute if `is_call`. `scripts` is `None` if the command
+    /// names a script that the gate doesn't have.
     pub(crate) fn push(
         &mut self,
         spec: &CommandSpec,
         args: Vec<Bytes>,
         is_call: bool,
-        scripts: Vec<Script>,
-        are_scripts_known: bool,
+        scripts: Option<Vec<Script>>,
     ) -> Result<(), ArgError> {
         let name = spec.name;
         let mut payload_bytes: usize = args.iter().map(Bytes::len).sum();
-        for script in scripts {
+        self.has_unknown_script |= scripts.is_none();
+        for script in scripts.into_iter().flatten() {
             let script_bytes = script.text.len();
             let is_new = self.scripts.insert(script.digest.clone(), script).is_none();
             if is_new {
@@ -91,7 +92,6 @@ impl TransactionQueue {
         // the overhead of both.
         self.memory_bytes +=
             payload_bytes + size_of::<LocalCommand>() + args.len() * size_of::<Bytes>();
-        self.has_unknown_script |= !are_scripts_known;
         self.has_write |= effective_mode(spec, &args) != CommandMode::Read;
         self.has_select |= name == "select";
         if is_call {

@@ -6,65 +6,79 @@ use bytes::Bytes;
 use raft_commands::redis::link::TopicKind;
 use raft_commands::redis::{ArgError, Args, Reply, parse_integer, truncate_for_error};
 
+use super::LocalContext;
 use crate::redis::command::{help_reply, parse_subcommand};
-use crate::redis::gate::blocking::unblock;
+use crate::redis::gate::blocking::BlockingContext;
 use crate::redis::gate::clients::{Client, Clients, ReplyMode};
-use crate::redis::gate::environment::Environment;
-use crate::redis::gate::outbox::Outboxes;
-use crate::redis::gate::registry::Registries;
 use crate::redis::gate::types::{ReplyResult, TrackingMode};
 
 /// The maximum length of a client or library name.
 const MAX_NAME_BYTES: usize = 256;
 
-/// Executes a subcommand of `CLIENT`.
-pub(crate) fn handle_client_command(
-    slot: usize,
-    args: &mut Args<'_>,
-    clients: &mut Clients,
-    registries: &mut Registries,
-    outboxes: &mut Outboxes,
-    env: &Environment,
-) -> ReplyResult {
-    let subcommand = parse_subcommand("client", args)?;
-    let client = &mut clients[slot];
-    match subcommand {
-        "client|getname" if client.name.is_empty() => return Ok(Reply::Null),
-        "client|getname" => return Ok(Reply::Bulk(client.name.clone())),
-        "client|id" => return Ok(Reply::Integer(client.id.serial.cast_signed())),
-        "client|info" => {
-            let client = &clients[slot];
-            return Ok(Reply::verbatim(format_client_line(
-                client,
-                &clients.users()[client.user].name,
-            )));
-        }
-        "client|kill" => return kill_clients(slot, args, clients),
-        "client|list" => return list_clients(slot, args, clients),
-        "client|unblock" => {
-            return handle_client_unblock(slot, args, clients, registries, outboxes, env);
-        }
-        "client|caching" => client.set_caching_override(args)?,
-        "client|getredir" => return Ok(Reply::Integer(client.redirect_id())),
-        "client|trackinginfo" => return Ok(client.tracking_info()),
-        // Outside a transaction, `run_local_command` handles these.
-        "client|reply" | "client|tracking" => {
-            return Err(ArgError::Formatted(format!(
-                "{subcommand} can't be used in a transaction"
-            )));
-        }
-        "client|help" => return Ok(help_reply("client")),
-        "client|setname" => client.name = parse_name(args, "Client names")?,
-        "client|setinfo" => set_library_info(client, args)?,
-        // `NO-EVICT` and `NO-TOUCH` are accepted and ignored, since nothing is ever evicted.
-        _ => {
-            let has_switch = args.consume_option("ON") || args.consume_option("OFF");
-            if !has_switch {
-                return Err(ArgError::Syntax);
+impl LocalContext<'_> {
+    /// Executes a subcommand of `CLIENT`.
+    pub(crate) fn handle_client_command(
+        &mut self,
+        slot: usize,
+        args: &mut Args<'_>,
+    ) -> ReplyResult {
+        let subcommand = parse_subcommand("client", args)?;
+        let client = &mut self.clients[slot];
+        match subcommand {
+            "client|getname" if client.name.is_empty() => return Ok(Reply::Null),
+            "client|getname" => return Ok(Reply::Bulk(client.name.clone())),
+            "client|id" => return Ok(Reply::Integer(client.id.serial.cast_signed())),
+            "client|info" => {
+                return Ok(Reply::verbatim(format_client_line(&self.clients[slot], self.clients)));
+            }
+            "client|kill" => return kill_clients(slot, args, self.clients),
+            "client|list" => return list_clients(slot, args, self.clients),
+            "client|unblock" => return self.handle_client_unblock(slot, args),
+            "client|caching" => client.set_caching_override(args)?,
+            "client|getredir" => return Ok(Reply::Integer(client.redirect_id())),
+            "client|trackinginfo" => return Ok(client.tracking_info()),
+            // Outside a transaction, `run_local_command` handles these.
+            "client|reply" | "client|tracking" => {
+                let message = format!("{subcommand} can't be used in a transaction");
+                return Err(ArgError::Formatted(message));
+            }
+            "client|help" => return Ok(help_reply("client")),
+            "client|setname" => client.name = parse_name(args, "Client names")?,
+            "client|setinfo" => set_library_info(client, args)?,
+            // `NO-EVICT` and `NO-TOUCH` are accepted and ignored, since nothing is ever evicted.
+            _ => {
+                let has_switch = args.consume_option("ON") || args.consume_option("OFF");
+                if !has_switch {
+                    return Err(ArgError::Syntax);
+                }
             }
         }
+        Ok(Reply::OK)
     }
-    Ok(Reply::OK)
+
+    /// Executes `CLIENT UNBLOCK id [TIMEOUT | ERROR]`, if the caller may manage the target
+    /// connection.
+    fn handle_client_unblock(&mut self, slot: usize, args: &mut Args<'_>) -> ReplyResult {
+        let serial = args.next_integer()?.cast_unsigned();
+        let reply = match args.remaining() {
+            [] => Reply::NullArray,
+            [_] if args.consume_option("TIMEOUT") => Reply::NullArray,
+            [_] if args.consume_option("ERROR") => {
+                Reply::Error("UNBLOCKED client unblocked via CLIENT UNBLOCK".into())
+            }
+            [_] => return Err(ArgError::Other("CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
+            _ => return Err(ArgError::Syntax),
+        };
+        let LocalContext { clients, registries, outboxes, env, .. } = self;
+        let is_target = |other: &Client| {
+            other.id.serial == serial && other.blocked.is_some() && clients.can_manage(slot, other)
+        };
+        let target = clients.iter().find(|(_, client)| is_target(client)).map(|(slot, _)| slot);
+        if let Some(target_slot) = target {
+            BlockingContext { clients, registries, outboxes, env }.unblock(target_slot, reply);
+        }
+        Ok(Reply::Integer(target.is_some().into()))
+    }
 }
 
 /// Executes `CLIENT KILL filter value ...`, or the legacy form `CLIENT KILL address`.
@@ -150,42 +164,13 @@ fn list_clients(slot: usize, args: &mut Args<'_>, clients: &Clients) -> ReplyRes
             && ids.as_ref().is_none_or(|ids| ids.contains(&client.id.serial))
     };
     let listed = clients.iter().map(|(_, client)| client).filter(matches_filters);
-    let lines = listed.map(|client| format_client_line(client, &clients.users()[client.user].name));
+    let lines = listed.map(|client| format_client_line(client, clients));
     Ok(Reply::verbatim(lines.collect::<String>()))
 }
 
-/// Executes `CLIENT UNBLOCK id [TIMEOUT | ERROR]`, if the caller may manage the target
-/// connection.
-fn handle_client_unblock(
-    slot: usize,
-    args: &mut Args<'_>,
-    clients: &mut Clients,
-    registries: &mut Registries,
-    outboxes: &mut Outboxes,
-    env: &Environment,
-) -> Result<Reply, ArgError> {
-    let serial = args.next_integer()?.cast_unsigned();
-    let reply = match args.remaining() {
-        [] => Reply::NullArray,
-        [_] if args.consume_option("TIMEOUT") => Reply::NullArray,
-        [_] if args.consume_option("ERROR") => {
-            Reply::Error("UNBLOCKED client unblocked via CLIENT UNBLOCK".into())
-        }
-        [_] => return Err(ArgError::Other("CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
-        _ => return Err(ArgError::Syntax),
-    };
-    let is_target = |other: &Client| {
-        other.id.serial == serial && other.blocked.is_some() && clients.can_manage(slot, other)
-    };
-    let target = clients.iter().find(|(_, client)| is_target(client)).map(|(slot, _)| slot);
-    if let Some(target_slot) = target {
-        unblock(target_slot, reply, clients, registries, outboxes, env);
-    }
-    Ok(Reply::Integer(target.is_some().into()))
-}
-
 /// Formats a client as a line of `CLIENT LIST`.
-fn format_client_line(client: &Client, user: &str) -> String {
+fn format_client_line(client: &Client, clients: &Clients) -> String {
+    let user = &clients.users()[client.user].name;
     let lossy = String::from_utf8_lossy;
     // The number of queued commands. Redis shows -1 outside a transaction.
     let multi = client.transaction.as_ref().map_or(-1, |transaction| transaction.len() as i64);

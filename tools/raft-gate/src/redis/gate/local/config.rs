@@ -6,83 +6,74 @@ use bytes::Bytes;
 use raft_commands::redis::{ArgError, Args, Reply, glob};
 use raft_state::kv::MAX_KEY_BYTES;
 
+use super::LocalContext;
 use super::info::KEYSPACE_COMMAND;
 use crate::cluster::UPGRADE_HINT;
 use crate::redis::command::{help_reply, parse_subcommand};
-use crate::redis::gate::clients::Clients;
 use crate::redis::gate::environment::{
     CONSTANT_PARAMETERS, Environment, MAXMEMORY_PARAMETER, NOTIFY_KEYSPACE_EVENTS,
 };
-use crate::redis::gate::outbox::Outboxes;
 use crate::redis::gate::types::{BatchKind, CallJob, Continuation, Disposition};
 
 /// The internal command that gets or sets `notify-keyspace-events` on the nodes.
 pub(super) const NOTIFICATIONS_COMMAND: &str = "raft.notifications";
 
-/// Sends a `CONFIG` command to the nodes if it involves a cluster-wide parameter.
-/// `finish_config_get` or `finish_config_set` then handles their reply. Otherwise returns
-/// `None`, and leaves the command to `handle_config`. `args` starts with the subcommand.
-pub(crate) fn start_config(
-    slot: usize,
-    args: &[Bytes],
-    clients: &mut Clients,
-    outboxes: &mut Outboxes,
-    env: &Environment,
-) -> Result<Option<Disposition>, ArgError> {
-    let database = clients[slot].database;
-    let subcommand = parse_subcommand("config", &mut Args::new(args, database))?;
-    let subcommand_args = &args[1..];
-    let mut command = vec![Bytes::from(NOTIFICATIONS_COMMAND)];
-    let (kind, job) = match subcommand {
-        "config|get" if needs_cluster(&parse_patterns(subcommand_args)?) => {
-            // A monitoring tool's `CONFIG GET *` needs a prompt reply, even without a leader.
-            // So it uses `Info`, a read with a shorter timeout.
-            let kind = if mentions_notifications(subcommand_args) {
-                BatchKind::Read
-            } else {
-                BatchKind::Info
-            };
-            let mut job =
-                CallJob::new(database, command, Continuation::ConfigGet(subcommand_args.into()));
-            // The reply to this second command provides `maxmemory`.
-            job.call.commands.push(vec![KEYSPACE_COMMAND.into()]);
-            job.call.is_transaction = true;
-            (kind, job)
-        }
-        "config|set" => {
-            let (_, Some(notifications)) = env.parameters().with_updates(subcommand_args)? else {
-                return Ok(None);
-            };
-            command.push(notifications.to_string().into());
-            (
-                BatchKind::Executed,
-                CallJob::new(database, command, Continuation::ConfigSet(subcommand_args.into())),
-            )
-        }
-        _ => return Ok(None),
-    };
-    Ok(Some(outboxes.submit(slot, kind, job, clients, env)))
-}
-
-/// Executes `CONFIG` locally. For a change, the nodes have already confirmed that the user is
-/// permitted to make it.
-pub(crate) fn handle_config(
-    args: &mut Args<'_>,
-    clients: &mut Clients,
-    env: &mut Environment,
-) -> Result<Reply, ArgError> {
-    match parse_subcommand("config", args)? {
-        "config|get" => return list_parameters(args.remaining(), None, env),
-        "config|help" => return Ok(help_reply("config")),
-        "config|resetstat" => clients.reset_statistics(),
-        _ if mentions_notifications(args.remaining()) => {
-            return Err(ArgError::Formatted(format!(
-                "{NOTIFY_KEYSPACE_EVENTS} can't be set in a transaction"
-            )));
-        }
-        _ => env.set_parameters(env.parameters().with_updates(args.remaining())?.0),
+impl LocalContext<'_> {
+    /// Sends a `CONFIG` command to the nodes if it involves a cluster-wide parameter.
+    /// `finish_config_get` or `finish_config_set` then handles their reply. Otherwise returns
+    /// `None`, and leaves the command to `handle_config`. `args` starts with the subcommand.
+    pub(crate) fn start_config(
+        &mut self,
+        slot: usize,
+        args: &[Bytes],
+    ) -> Result<Option<Disposition>, ArgError> {
+        let database = self.clients[slot].database;
+        let subcommand = parse_subcommand("config", &mut Args::new(args, database))?;
+        let subcommand_args = &args[1..];
+        let mut command = vec![Bytes::from(NOTIFICATIONS_COMMAND)];
+        let (kind, job) = match subcommand {
+            "config|get" if needs_cluster(&parse_patterns(subcommand_args)?) => {
+                // A monitoring tool's `CONFIG GET *` needs a prompt reply, even without a leader.
+                // So it uses `Info`, a read with a shorter timeout.
+                let kind = if mentions_notifications(subcommand_args) {
+                    BatchKind::Read
+                } else {
+                    BatchKind::Info
+                };
+                let continuation = Continuation::ConfigGet(subcommand_args.into());
+                let mut job = CallJob::new(database, command, continuation);
+                // The reply to this second command provides `maxmemory`.
+                job.call.commands.push(vec![KEYSPACE_COMMAND.into()]);
+                job.call.is_transaction = true;
+                (kind, job)
+            }
+            "config|set" => {
+                let (_, notifications) = self.env.parameters().with_updates(subcommand_args)?;
+                let Some(notifications) = notifications else { return Ok(None) };
+                command.push(notifications.to_string().into());
+                let continuation = Continuation::ConfigSet(subcommand_args.into());
+                (BatchKind::Executed, CallJob::new(database, command, continuation))
+            }
+            _ => return Ok(None),
+        };
+        Ok(Some(self.outboxes.submit(slot, kind, job, self.clients, self.env)))
     }
-    Ok(Reply::OK)
+
+    /// Executes `CONFIG` locally. For a change, the nodes have already confirmed that the user is
+    /// permitted to make it.
+    pub(crate) fn handle_config(&mut self, args: &mut Args<'_>) -> Result<Reply, ArgError> {
+        match parse_subcommand("config", args)? {
+            "config|get" => return list_parameters(args.remaining(), None, self.env),
+            "config|help" => return Ok(help_reply("config")),
+            "config|resetstat" => self.clients.reset_statistics(),
+            _ if mentions_notifications(args.remaining()) => {
+                let message = format!("{NOTIFY_KEYSPACE_EVENTS} can't be set in a transaction");
+                return Err(ArgError::Formatted(message));
+            }
+            _ => self.env.set_parameters(self.env.parameters().with_updates(args.remaining())?.0),
+        }
+        Ok(Reply::OK)
+    }
 }
 
 /// Builds the reply to `CONFIG GET` from the nodes' reply.

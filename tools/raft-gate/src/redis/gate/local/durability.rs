@@ -3,29 +3,24 @@
 
 use raft_commands::redis::{ArgError, Args, Reply};
 
-use crate::redis::gate::clients::Clients;
+use crate::redis::gate::clients::{Client, Clients};
 use crate::redis::gate::environment::Environment;
+use crate::redis::gate::types::ReplyResult;
 
 /// Executes `WAIT replicas timeout`.
-pub(crate) fn handle_wait(
-    slot: usize,
-    args: &mut Args<'_>,
-    clients: &Clients,
-    env: &Environment,
-) -> Result<Reply, ArgError> {
+pub(crate) fn handle_wait(client: &Client, args: &mut Args<'_>, env: &Environment) -> ReplyResult {
     args.next_integer()?;
     validate_timeout(args, env)?;
-    let replica_count = synced_copy_count(slot, clients, env).saturating_sub(1);
+    let replica_count = synced_copy_count(client, env).saturating_sub(1);
     Ok(Reply::count(replica_count))
 }
 
 /// Executes `WAITAOF local replicas timeout`.
 pub(crate) fn handle_waitaof(
-    slot: usize,
+    client: &Client,
     args: &mut Args<'_>,
-    clients: &Clients,
     env: &Environment,
-) -> Result<Reply, ArgError> {
+) -> ReplyResult {
     if !(0..=1).contains(&args.next_integer()?) {
         return Err(ArgError::Other("value is out of range, value must between 0 and 1"));
     }
@@ -33,15 +28,15 @@ pub(crate) fn handle_waitaof(
         return Err(ArgError::Other("value is out of range, must be positive"));
     }
     validate_timeout(args, env)?;
-    let copy_count = synced_copy_count(slot, clients, env);
+    let copy_count = synced_copy_count(client, env);
     // One copy counts as the local one, even if the leader isn't among the first to sync.
     let local_count = copy_count.min(1);
     Ok(Reply::Array(vec![Reply::count(local_count), Reply::count(copy_count - local_count)]))
 }
 
 /// The number of nodes that are guaranteed to have the client's last write.
-fn synced_copy_count(slot: usize, clients: &Clients, env: &Environment) -> usize {
-    if clients[slot].has_unknown_outcome { 0 } else { env.quorum_size().unwrap_or(0) }
+fn synced_copy_count(client: &Client, env: &Environment) -> usize {
+    if client.has_unknown_outcome { 0 } else { env.quorum_size().unwrap_or(0) }
 }
 
 fn validate_timeout(args: &mut Args<'_>, env: &Environment) -> Result<(), ArgError> {

@@ -8,27 +8,23 @@
 use raft_commands::redis::{ArgError, Args, Reply};
 
 use crate::cluster::HealthError;
-use crate::redis::gate::clients::Clients;
+use crate::redis::gate::clients::Client;
 use crate::redis::gate::environment::Environment;
+use crate::redis::gate::types::ReplyResult;
 
 /// The name that redis_exporter gives its connections.
 const EXPORTER_CLIENT_NAME: &str = "redis_exporter";
 
 /// Executes `PING [message]`.
-pub(crate) fn handle_ping(
-    slot: usize,
-    args: &mut Args<'_>,
-    clients: &Clients,
-    env: &Environment,
-) -> Result<Reply, ArgError> {
+pub(crate) fn handle_ping(client: &Client, args: &mut Args<'_>, env: &Environment) -> ReplyResult {
     if args.len() > 1 {
         return Err(ArgError::WrongArity("ping"));
     }
     // A subscriber pings only to keep its connection alive. After an error it would reconnect, and
     // lose messages.
     if let Err(cause) = env.health().check_ready()
-        && !clients[slot].is_on_sentinel_port
-        && !clients[slot].subscriber.is_subscribed()
+        && !client.is_on_sentinel_port
+        && !client.subscriber.is_subscribed()
     {
         return Ok(unwritable_reply(&cause));
     }
@@ -39,9 +35,9 @@ pub(crate) fn handle_ping(
 ///
 /// redis_exporter reports `redis_up 0` only if `INFO` fails. Other clients must not get that
 /// error: ioredis sends `INFO` when it connects, and would fail all of its queued commands.
-pub(super) fn info_error(slot: usize, clients: &Clients, env: &Environment) -> Option<Reply> {
+pub(super) fn info_error(client: &Client, env: &Environment) -> Option<Reply> {
     let cause = env.health().check_writable().err()?;
-    (clients[slot].name == EXPORTER_CLIENT_NAME).then(|| unwritable_reply(&cause))
+    (client.name == EXPORTER_CLIENT_NAME).then(|| unwritable_reply(&cause))
 }
 
 /// The "Replication" section of `INFO`.

@@ -7,16 +7,14 @@ use bytes::Bytes;
 use raft_commands::redis::Reply;
 use raft_commands::redis::table::REDIS_VERSION;
 
+use super::LocalContext;
 use super::health::{info_error, replication_info};
 use crate::audit;
 use crate::credentials::certificate_metrics;
 use crate::metrics::{cpu_times, format_prometheus};
 use crate::redis::gate::blocking::blocked_clients_info;
-use crate::redis::gate::caches::Caches;
 use crate::redis::gate::clients::{Clients, GateCounters};
 use crate::redis::gate::environment::Environment;
-use crate::redis::gate::outbox::Outboxes;
-use crate::redis::gate::registry::Registries;
 use crate::redis::gate::types::{BatchKind, CallJob, Continuation, Disposition};
 
 /// The internal command that returns the nodes' key counts and memory usage.
@@ -24,106 +22,86 @@ pub(super) const KEYSPACE_COMMAND: &str = "raft.keyspace";
 
 const SECONDS_PER_DAY: u64 = 86_400;
 
-/// Starts `INFO` for the `requested` sections. Only the nodes can count the keys.
-pub(crate) fn start_info(
-    slot: usize,
-    requested: &[Bytes],
-    clients: &mut Clients,
-    registries: &Registries,
-    outboxes: &mut Outboxes,
-    caches: &Caches,
-    env: &Environment,
-) -> Disposition {
-    if let Some(error) = info_error(slot, clients, env) {
-        return error.into();
+impl LocalContext<'_> {
+    /// Starts `INFO` for the `requested` sections. Only the nodes can count the keys.
+    pub(crate) fn start_info(&mut self, slot: usize, requested: &[Bytes]) -> Disposition {
+        let client = &self.clients[slot];
+        if let Some(error) = info_error(client, self.env) {
+            return error.into();
+        }
+        // `Stats` needs the count of expired keys. Nodes that support execution reports include it
+        // in every response, so the same query refreshes it.
+        let needs_nodes = is_section_requested(requested, "Keyspace")
+            || is_section_requested(requested, "Memory")
+            || (self.env.nodes_support_reports() && is_section_requested(requested, "Stats"));
+        // While the rest of a failed pipeline is being rejected, none of its commands are sent to
+        // the cluster.
+        if !needs_nodes || client.pipeline.rejection_reply().is_some() {
+            return self.info_reply(requested, None).into();
+        }
+        let continuation = Continuation::Info(requested.into());
+        let job = CallJob::new(client.database, vec![KEYSPACE_COMMAND.into()], continuation);
+        self.outboxes.submit(slot, BatchKind::Info, job, self.clients, self.env)
     }
-    let client = &clients[slot];
-    // `Stats` needs the count of expired keys. Nodes that support execution reports include it
-    // in every response, so the same query refreshes it.
-    let needs_nodes = is_section_requested(requested, "Keyspace")
-        || is_section_requested(requested, "Memory")
-        || (env.nodes_support_reports() && is_section_requested(requested, "Stats"));
-    // While the rest of a failed pipeline is being rejected, none of its commands are sent to
-    // the cluster.
-    if !needs_nodes || client.pipeline.rejection_reply().is_some() {
-        return info_reply(requested, None, clients, registries, caches, env).into();
-    }
-    let job = CallJob::new(
-        client.database,
-        vec![KEYSPACE_COMMAND.into()],
-        Continuation::Info(requested.into()),
-    );
-    outboxes.submit(slot, BatchKind::Info, job, clients, env)
-}
 
-/// The reply to `INFO` for the `requested` sections. `keyspace_reply` is the reply to
-/// `RAFT.KEYSPACE`, if the nodes were queried. The constant lines are included because clients
-/// look for them.
-pub(crate) fn info_reply(
-    requested: &[Bytes],
-    keyspace_reply: Option<&Reply>,
-    clients: &Clients,
-    registries: &Registries,
-    caches: &Caches,
-    env: &Environment,
-) -> Reply {
-    let (dataset_bytes, keyspace_lines) = keyspace_reply.and_then(parse_keyspace_reply).unzip();
-    let GateCounters { connections, commands, errors, input_bytes, output_bytes, .. } =
-        clients.counters();
-    let uptime_secs = env.uptime().as_secs();
-    let tracking_clients = clients.iter().filter(|(_, client)| client.tracker.is_some()).count();
-    let sections = [
-        (
-            "Server",
-            format!(
-                "redis_version:{REDIS_VERSION}\r\nredis_mode:standalone\r\narch_bits:{}\r\n\
-                     raft_version:{}\r\n\
-                     process_id:{}\r\ntcp_port:{}\r\nuptime_in_seconds:{uptime_secs}\r\n\
-                     uptime_in_days:{}\r\n",
-                usize::BITS,
-                env!("CARGO_PKG_VERSION"),
-                std::process::id(),
-                env.settings().port,
-                uptime_secs / SECONDS_PER_DAY,
+    /// The reply to `INFO` for the `requested` sections. `keyspace_reply` is the reply to
+    /// `RAFT.KEYSPACE`, if the nodes were queried. The constant lines are included because clients
+    /// look for them.
+    pub(crate) fn info_reply(&self, requested: &[Bytes], keyspace_reply: Option<&Reply>) -> Reply {
+        let (dataset_bytes, keyspace_lines) = keyspace_reply.and_then(parse_keyspace_reply).unzip();
+        let GateCounters { connections, commands, errors, input_bytes, output_bytes, .. } =
+            self.clients.counters();
+        let uptime_secs = self.env.uptime().as_secs();
+        let tracking_clients =
+            self.clients.iter().filter(|(_, client)| client.tracker.is_some()).count();
+        let etcd_metrics = self.env.settings().etcd_metrics.as_ref();
+        let sections = [
+            (
+                "Server",
+                format!(
+                    "redis_version:{REDIS_VERSION}\r\nredis_mode:standalone\r\narch_bits:{}\r\n\
+                         raft_version:{}\r\n\
+                         process_id:{}\r\ntcp_port:{}\r\nuptime_in_seconds:{uptime_secs}\r\n\
+                         uptime_in_days:{}\r\n",
+                    usize::BITS,
+                    env!("CARGO_PKG_VERSION"),
+                    std::process::id(),
+                    self.env.settings().port,
+                    uptime_secs / SECONDS_PER_DAY,
+                ),
             ),
-        ),
-        (
-            "Clients",
-            format!(
-                "connected_clients:{}\r\ntracking_clients:{tracking_clients}\r\n",
-                clients.len()
-            ) + &blocked_clients_info(clients),
-        ),
-        ("Memory", env.memory_info(dataset_bytes)),
-        (
-            "Persistence",
-            "loading:0\r\nrdb_bgsave_in_progress:0\r\naof_rewrite_in_progress:0\r\n".to_owned(),
-        ),
-        (
-            "Stats",
-            format!(
-                "total_connections_received:{connections}\r\n\
-                     total_commands_processed:{commands}\r\ntotal_error_replies:{errors}\r\n\
-                     total_net_input_bytes:{input_bytes}\r\ntotal_net_output_bytes:{output_bytes}\r\n"
-            ) + &clients.statistics().key_stats_info()
-                + &registries.pubsub_info()
-                + &caches.tracking_stats_info(registries),
-        ),
-        ("Replication", replication_info(env)),
-        ("CPU", cpu_info()),
-        ("Commandstats", clients.statistics().command_stats_info()),
-        ("Errorstats", clients.statistics().error_stats_info()),
-        ("Cluster", "cluster_enabled:0\r\n".to_owned()),
-        (
-            "Etcd",
-            env.settings()
-                .etcd_metrics
-                .as_ref()
-                .map_or_else(String::new, |etcd| etcd.format_info()),
-        ),
-    ];
-    let sections = sections.into_iter().chain(keyspace_lines.map(|lines| ("Keyspace", lines)));
-    render_sections(sections, requested)
+            (
+                "Clients",
+                format!(
+                    "connected_clients:{}\r\ntracking_clients:{tracking_clients}\r\n",
+                    self.clients.len()
+                ) + &blocked_clients_info(self.clients),
+            ),
+            ("Memory", self.env.memory_info(dataset_bytes)),
+            (
+                "Persistence",
+                "loading:0\r\nrdb_bgsave_in_progress:0\r\naof_rewrite_in_progress:0\r\n".to_owned(),
+            ),
+            (
+                "Stats",
+                format!(
+                    "total_connections_received:{connections}\r\n\
+                         total_commands_processed:{commands}\r\ntotal_error_replies:{errors}\r\n\
+                         total_net_input_bytes:{input_bytes}\r\ntotal_net_output_bytes:{output_bytes}\r\n"
+                ) + &self.clients.statistics().key_stats_info()
+                    + &self.registries.pubsub_info()
+                    + &self.caches.tracking_stats_info(self.registries),
+            ),
+            ("Replication", replication_info(self.env)),
+            ("CPU", cpu_info()),
+            ("Commandstats", self.clients.statistics().command_stats_info()),
+            ("Errorstats", self.clients.statistics().error_stats_info()),
+            ("Cluster", "cluster_enabled:0\r\n".to_owned()),
+            ("Etcd", etcd_metrics.map_or_else(String::new, |etcd| etcd.format_info())),
+        ];
+        let sections = sections.into_iter().chain(keyspace_lines.map(|lines| ("Keyspace", lines)));
+        render_sections(sections, requested)
+    }
 }
 
 /// Renders the metrics in the Prometheus text format.

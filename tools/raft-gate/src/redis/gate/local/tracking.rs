@@ -7,65 +7,61 @@
 use bytes::Bytes;
 use raft_commands::redis::{ArgError, Args, Reply};
 
+use super::LocalContext;
 use super::config::{NOTIFICATIONS_COMMAND, map_unsupported_error};
-use crate::redis::gate::caches::Caches;
-use crate::redis::gate::clients::Clients;
-use crate::redis::gate::environment::Environment;
-use crate::redis::gate::outbox::Outboxes;
-use crate::redis::gate::registry::Registries;
+use crate::redis::gate::clients::{Clients, SubscriptionAction, SubscriptionPurpose};
 use crate::redis::gate::types::{
     BatchKind, CallJob, ClientId, Continuation, Disposition, HandlerResult, TrackingMode,
     TrackingOptions, TrackingRequest,
 };
 
-/// Starts `CLIENT TRACKING ON|OFF [option ...]`. The client's earlier commands have completed.
-pub(crate) fn handle_client_tracking(
-    slot: usize,
-    args: &mut Args<'_>,
-    clients: &mut Clients,
-    registries: &mut Registries,
-    outboxes: &mut Outboxes,
-    caches: &mut Caches,
-    env: &Environment,
-) -> HandlerResult {
-    if args.consume_option("OFF") {
-        caches.stop_tracking(slot, clients, registries);
-        return Ok(Reply::OK.into());
+impl LocalContext<'_> {
+    /// Starts `CLIENT TRACKING ON|OFF [option ...]`. The client's earlier commands have completed.
+    pub(crate) fn handle_client_tracking(
+        &mut self,
+        slot: usize,
+        args: &mut Args<'_>,
+    ) -> HandlerResult {
+        if args.consume_option("OFF") {
+            self.caches.stop_tracking(slot, self.clients, self.registries);
+            return Ok(Reply::OK.into());
+        }
+        if !args.consume_option("ON") {
+            return Err(ArgError::Syntax);
+        }
+        let (options, prefixes) = parse_tracking_options(slot, args, self.clients)?;
+        let client = &self.clients[slot];
+        client.check_mode_change(options.mode)?;
+        let topics = client.tracking_topics(options.mode, prefixes)?;
+        let request = TrackingRequest { options, topics };
+        if self.env.nodes_support_reports() {
+            self.subscribe_to_keys(slot, request);
+            return Ok(Disposition::Started);
+        }
+        // An older leader would close the *link*, the gate's subscription connection, on receiving
+        // a subscription to keys. So first probe with a command that fails unless all nodes support
+        // tracking. They do from the same feature level as batch reports, hence
+        // `nodes_support_reports`.
+        let continuation = Continuation::EnableTracking(Box::new(request));
+        let job = CallJob::new(client.database, vec![NOTIFICATIONS_COMMAND.into()], continuation);
+        Ok(self.outboxes.submit(slot, BatchKind::Read, job, self.clients, self.env))
     }
-    if !args.consume_option("ON") {
-        return Err(ArgError::Syntax);
-    }
-    let (options, prefixes) = parse_tracking_options(slot, args, clients)?;
-    let client = &clients[slot];
-    client.check_mode_change(options.mode)?;
-    let topics = client.tracking_topics(options.mode, prefixes)?;
-    if env.nodes_support_reports() {
-        registries.subscribe_to_keys(slot, options, topics, clients, env);
-        return Ok(Disposition::Started);
-    }
-    // An older leader would close the *link*, the gate's subscription connection, on receiving
-    // a subscription to keys. So first probe with a command that fails unless all nodes support
-    // tracking. They do from the same feature level as batch reports, hence
-    // `nodes_support_reports`.
-    let continuation = Continuation::EnableTracking(Box::new(TrackingRequest { options, topics }));
-    let job = CallJob::new(client.database, vec![NOTIFICATIONS_COMMAND.into()], continuation);
-    Ok(outboxes.submit(slot, BatchKind::Read, job, clients, env))
-}
 
-/// Continues `CLIENT TRACKING ON` after the nodes' reply has shown their version.
-pub(crate) fn resume_tracking(
-    id: ClientId,
-    request: TrackingRequest,
-    reply: Reply,
-    clients: &mut Clients,
-    registries: &mut Registries,
-    env: &mut Environment,
-) {
-    if !matches!(reply, Reply::Bulk(_)) {
-        return clients.finish_command(id, &map_unsupported_error(reply), env);
+    /// Continues `CLIENT TRACKING ON` after the nodes' reply has shown their version.
+    pub(crate) fn resume_tracking(&mut self, id: ClientId, request: TrackingRequest, reply: Reply) {
+        if !matches!(reply, Reply::Bulk(_)) {
+            return self.clients.finish_command(id, &map_unsupported_error(reply), self.env);
+        }
+        self.env.on_reports_supported();
+        self.subscribe_to_keys(id.slot, request);
     }
-    env.on_reports_supported();
-    registries.subscribe_to_keys(id.slot, request.options, request.topics, clients, env);
+
+    fn subscribe_to_keys(&mut self, slot: usize, request: TrackingRequest) {
+        let TrackingRequest { options, topics } = request;
+        let action = SubscriptionAction::Subscribe;
+        let purpose = SubscriptionPurpose::Tracking(options);
+        self.registries.change_topics(slot, action, topics, purpose, self.clients, self.env);
+    }
 }
 
 /// Reads the options after `ON`, and returns them with the prefixes.

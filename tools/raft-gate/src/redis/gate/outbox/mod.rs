@@ -89,7 +89,14 @@ impl Outboxes {
         self.by_user[batch.user].queue_mut(batch.kind).push_back(batch);
     }
 
-    /// See [`Outbox::poll_write`].
+    /// Takes the oldest write batch that should be sent now. `in_flight` returns the number of
+    /// in-flight batches of a given kind. While there are any, a batch that can still grow waits
+    /// for more commands.
+    ///
+    /// Writes also wait for the subscription changes that preceded them. `unconfirmed` holds the
+    /// sequence numbers of the changes that the leader hasn't confirmed yet. For example, Celery
+    /// subscribes to a result and immediately sends its job on another connection, and a new leader
+    /// might receive the job first.
     pub(crate) fn poll_write(
         &mut self,
         user: UserId,
@@ -97,16 +104,48 @@ impl Outboxes {
         unconfirmed: Option<UnconfirmedRange>,
         now: Time,
     ) -> Option<Batch> {
-        self.by_user[user].poll_write(in_flight, unconfirmed, now)
+        let outbox = &mut self.by_user[user];
+        if let Some(unconfirmed) = unconfirmed {
+            outbox.hold_until_confirmed(unconfirmed.last);
+        }
+        let is_ready = |(index, batch): (usize, &Batch)| {
+            if let Some(unconfirmed) = unconfirmed
+                && let Some(awaited_seq) = batch.awaited_confirmation
+                && unconfirmed.first <= awaited_seq
+            {
+                // A subscription that the batch waits for isn't confirmed yet.
+                return false;
+            }
+            // New commands join only the last batch of their kind.
+            let has_successor =
+                outbox.writes.range(index + 1..).any(|next| next.kind == batch.kind);
+            let is_worth_sending =
+                batch.is_closed || batch.is_exclusive || batch.is_half_full() || has_successor;
+            let has_scripts = !batch.calls.scripts.is_empty();
+            let max_in_flight = if batch.linger_deadline <= now {
+                MAX_SMALL_BATCHES_IN_FLIGHT
+            } else if has_scripts {
+                SCRIPT_TARGET_IN_FLIGHT
+            } else {
+                TARGET_IN_FLIGHT
+            };
+            is_worth_sending || in_flight(batch.kind) < max_in_flight
+        };
+        let index = outbox.writes.iter().enumerate().position(is_ready)?;
+        outbox.writes.remove(index)
     }
 
     pub(crate) fn poll_read(&mut self, user: UserId) -> Option<Batch> {
         self.by_user[user].reads.pop_front()
     }
 
-    /// See [`Outbox::withdraw`].
+    /// Withdraws the retry of a client's blocking command, which is the client's only call. Returns
+    /// false if the retry was already sent.
     pub(crate) fn withdraw(&mut self, user: UserId, id: ClientId) -> bool {
-        self.by_user[user].withdraw(id)
+        let outbox = &mut self.by_user[user];
+        let was_removed = outbox.writes.iter_mut().any(|batch| batch.remove_last_call(id));
+        outbox.writes.retain(|batch| batch.command_count() > 0);
+        was_removed
     }
 
     /// Removes the user's batches whose clients have all disconnected.
@@ -332,49 +371,6 @@ impl Outbox {
         }
     }
 
-    /// Takes the oldest write batch that should be sent now. `in_flight` returns the number of
-    /// in-flight batches of a given kind. While there are any, a batch that can still grow waits
-    /// for more commands.
-    ///
-    /// Writes also wait for the subscription changes that preceded them. `unconfirmed` holds the
-    /// sequence numbers of the changes that the leader hasn't confirmed yet. For example, Celery
-    /// subscribes to a result and immediately sends its job on another connection, and a new leader
-    /// might receive the job first.
-    fn poll_write(
-        &mut self,
-        in_flight: impl Fn(BatchKind) -> usize,
-        unconfirmed: Option<UnconfirmedRange>,
-        now: Time,
-    ) -> Option<Batch> {
-        if let Some(unconfirmed) = unconfirmed {
-            self.hold_until_confirmed(unconfirmed.last);
-        }
-        let is_ready = |(index, batch): (usize, &Batch)| {
-            if let Some(unconfirmed) = unconfirmed
-                && let Some(awaited_seq) = batch.awaited_confirmation
-                && unconfirmed.first <= awaited_seq
-            {
-                // A subscription that the batch waits for isn't confirmed yet.
-                return false;
-            }
-            // New commands join only the last batch of their kind.
-            let has_successor = self.writes.range(index + 1..).any(|next| next.kind == batch.kind);
-            let is_worth_sending =
-                batch.is_closed || batch.is_exclusive || batch.is_half_full() || has_successor;
-            let has_scripts = !batch.calls.scripts.is_empty();
-            let max_in_flight = if batch.linger_deadline <= now {
-                MAX_SMALL_BATCHES_IN_FLIGHT
-            } else if has_scripts {
-                SCRIPT_TARGET_IN_FLIGHT
-            } else {
-                TARGET_IN_FLIGHT
-            };
-            is_worth_sending || in_flight(batch.kind) < max_in_flight
-        };
-        let index = self.writes.iter().enumerate().position(is_ready)?;
-        self.writes.remove(index)
-    }
-
     /// Makes each write batch wait for the subscription changes up to `seq`, unless the batch
     /// already waits for a confirmation.
     fn hold_until_confirmed(&mut self, seq: u64) {
@@ -385,20 +381,6 @@ impl Outbox {
                 batch.is_closed = true;
             }
         }
-    }
-
-    /// Withdraws the retry of a client's blocking command, which is the client's only call. Returns
-    /// false if the retry was already sent.
-    fn withdraw(&mut self, id: ClientId) -> bool {
-        let mut was_removed = false;
-        for batch in &mut self.writes {
-            was_removed = batch.remove_last_call(id);
-            if was_removed {
-                break;
-            }
-        }
-        self.writes.retain(|batch| batch.command_count() > 0);
-        was_removed
     }
 
     /// The earliest deadline of the batches.

@@ -23,7 +23,7 @@ use crate::redis::gate::clients::{
     SubscriptionPurpose,
 };
 use crate::redis::gate::environment::Environment;
-use crate::redis::gate::types::{ClientId, Disposition, HandlerResult, TrackingOptions};
+use crate::redis::gate::types::{ClientId, Disposition, HandlerResult};
 use crate::redis::gate::users::UserId;
 
 impl Registries {
@@ -50,26 +50,8 @@ impl Registries {
         Ok(Disposition::Started)
     }
 
-    /// Starts the subscriptions for `CLIENT TRACKING ON`.
-    pub(crate) fn subscribe_to_keys(
-        &mut self,
-        slot: usize,
-        options: TrackingOptions,
-        topics: Vec<Topic>,
-        clients: &mut Clients,
-        env: &Environment,
-    ) {
-        self.change_topics(
-            slot,
-            SubscriptionAction::Subscribe,
-            topics,
-            SubscriptionPurpose::Tracking(options),
-            clients,
-            env,
-        );
-    }
-
-    fn change_topics(
+    /// Starts a subscription change, for pub/sub or for `CLIENT TRACKING ON`.
+    pub(crate) fn change_topics(
         &mut self,
         slot: usize,
         action: SubscriptionAction,
@@ -131,11 +113,8 @@ impl Registries {
             client.subscriber.apply(change.action, topic);
             if let SubscriptionPurpose::Messages(kind) = change.purpose {
                 let name = Reply::Bulk(topic.name.clone());
-                client.write_reply(&client.subscriber.confirmation_reply(
-                    kind,
-                    change.action,
-                    name,
-                ));
+                let reply = client.subscriber.confirmation_reply(kind, change.action, name);
+                client.write_reply(&reply);
             }
         }
         if client.is_on_sentinel_port
@@ -147,11 +126,8 @@ impl Registries {
         match change.purpose {
             // As in Redis, an `UNSUBSCRIBE` of a client without subscriptions still gets one reply.
             SubscriptionPurpose::Messages(kind) if change.topics.is_empty() => {
-                client.write_reply(&client.subscriber.confirmation_reply(
-                    kind,
-                    change.action,
-                    Reply::Null,
-                ));
+                let reply = client.subscriber.confirmation_reply(kind, change.action, Reply::Null);
+                client.write_reply(&reply);
             }
             SubscriptionPurpose::Messages(_) => {}
             SubscriptionPurpose::Tracking(options) => {
@@ -281,12 +257,8 @@ impl Registries {
         clients: &mut Clients,
         env: &Environment,
     ) {
-        self.disconnect_subscribers(
-            user,
-            topic,
-            "the leader rejected one of its subscriptions",
-            clients,
-        );
+        let reason = "the leader rejected one of its subscriptions";
+        self.disconnect_subscribers(user, topic, reason, clients);
         let subscribers = self.by_user[user].topics(topic.kind).get(&topic.name);
         let joining =
             subscribers.map(|subscribers| subscribers.joining.clone()).unwrap_or_default();

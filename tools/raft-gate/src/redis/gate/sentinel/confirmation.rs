@@ -12,10 +12,9 @@ use raft_model::Time;
 
 use super::Sentinel;
 use crate::cluster::RosterUpdate;
+use crate::redis::gate::blocking::BlockingContext;
 use crate::redis::gate::clients::{AwaitedRefresh, Clients};
 use crate::redis::gate::environment::Environment;
-use crate::redis::gate::outbox::Outboxes;
-use crate::redis::gate::registry::Registries;
 
 /// A command waits at most `timeout / REFRESH_TIMEOUT_DIVISOR` for a refresh.
 const REFRESH_TIMEOUT_DIVISOR: u32 = 3;
@@ -36,19 +35,16 @@ impl Sentinel {
         &mut self,
         update: &RosterUpdate,
         now: Time,
-        clients: &mut Clients,
-        registries: &mut Registries,
-        outboxes: &mut Outboxes,
-        env: &Environment,
+        context: &mut BlockingContext<'_>,
     ) {
         self.confirmation.completed_refresh = update.refresh;
         self.confirmation.confirmed_at = update.is_master_confirmed.then_some(now);
         match &update.gates {
-            Some(gates) => self.update_roster(gates, clients, env),
-            None => self.on_roster_lost(clients, registries, outboxes, env),
+            Some(gates) => self.update_roster(gates, context.clients, context.env),
+            None => self.on_roster_lost(context),
         }
         if update.is_master_confirmed {
-            self.prompt_new_subscribers(clients, registries, env);
+            self.prompt_new_subscribers(context.clients, context.registries, context.env);
         }
     }
 

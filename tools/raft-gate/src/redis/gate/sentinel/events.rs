@@ -32,15 +32,18 @@ impl Sentinel {
         let Some(master) = gates.first() else { return };
         self.is_roster_stale = false;
         let old_roster = std::mem::replace(&mut self.roster, gates.to_vec());
+        let mut publish = |event: SentinelEvent<'_>| {
+            send_event(&event, master, &clients.clients_on_sentinel_port(), clients, env)
+        };
         if let Some(from) = old_roster.first().filter(|from| from.data != master.data) {
             log::info!(host = master.data.host, port = master.data.port; "master_switched");
-            publish_event(&SentinelEvent::MasterSwitched { from }, master, clients, env);
+            publish(SentinelEvent::MasterSwitched { from });
         }
         for gate in missing_from(&old_roster, gates) {
-            publish_event(&SentinelEvent::GateJoined(gate), master, clients, env);
+            publish(SentinelEvent::GateJoined(gate));
         }
         for gate in missing_from(gates, &old_roster) {
-            publish_event(&SentinelEvent::GateLeft(gate), master, clients, env);
+            publish(SentinelEvent::GateLeft(gate));
         }
     }
 
@@ -86,15 +89,6 @@ impl SentinelEvent<'_> {
             SentinelEvent::GateLeft(gate) => ("+sdown", format_sentinel(gate)),
         }
     }
-}
-
-fn publish_event(
-    event: &SentinelEvent<'_>,
-    master: &GateInfo,
-    clients: &mut Clients,
-    env: &Environment,
-) {
-    send_event(event, master, &clients.clients_on_sentinel_port(), clients, env);
 }
 
 fn send_event(

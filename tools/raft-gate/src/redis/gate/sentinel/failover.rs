@@ -5,37 +5,25 @@
 //! demotes.
 
 use super::Sentinel;
-use crate::redis::gate::blocking::on_hangup;
+use crate::redis::gate::blocking::BlockingContext;
 use crate::redis::gate::clients::{Client, ClientState, Clients};
 use crate::redis::gate::environment::Environment;
-use crate::redis::gate::outbox::Outboxes;
-use crate::redis::gate::registry::Registries;
 use crate::redis::gate::types::ClientId;
 
 impl Sentinel {
     /// Closes the Sentinel port until the next *roster* (the leader's list of gates) arrives, since
     /// the stale roster might name a failed master.
-    pub(super) fn on_roster_lost(
-        &mut self,
-        clients: &mut Clients,
-        registries: &mut Registries,
-        outboxes: &mut Outboxes,
-        env: &Environment,
-    ) {
+    pub(super) fn on_roster_lost(&mut self, context: &mut BlockingContext<'_>) {
         self.is_roster_stale = true;
-        for id in clients.clients_on_sentinel_port() {
-            force_reconnect(id, clients, registries, outboxes, env);
+        for id in context.clients.clients_on_sentinel_port() {
+            force_reconnect(id, context);
         }
     }
 }
 
 /// Disconnects the clients that use Sentinel if another gate may serve them better.
-pub(crate) fn fail_over_sentinel_clients(
-    clients: &mut Clients,
-    registries: &mut Registries,
-    outboxes: &mut Outboxes,
-    env: &Environment,
-) {
+pub(crate) fn fail_over_sentinel_clients(context: &mut BlockingContext<'_>) {
+    let (clients, env) = (&*context.clients, context.env);
     let Err(cause) = env.health().check_leader_contact() else { return };
     let all = clients.iter().map(|(_, client)| client);
     let client_ids: Vec<ClientId> =
@@ -44,7 +32,7 @@ pub(crate) fn fail_over_sentinel_clients(
         log::info!(clients = client_ids.len(), reason:% = cause; "clients_dismissed");
     }
     for id in client_ids {
-        force_reconnect(id, clients, registries, outboxes, env);
+        force_reconnect(id, context);
     }
 }
 
@@ -53,18 +41,12 @@ fn can_fail_over(client: &Client, clients: &Clients, env: &Environment) -> bool 
 }
 
 /// Closes a connection once the commands that were already read have their replies.
-fn force_reconnect(
-    id: ClientId,
-    clients: &mut Clients,
-    registries: &mut Registries,
-    outboxes: &mut Outboxes,
-    env: &Environment,
-) {
-    let client = &mut clients[id.slot];
+fn force_reconnect(id: ClientId, context: &mut BlockingContext<'_>) {
+    let client = &mut context.clients[id.slot];
     client.is_closing = true;
     client.must_reconnect = true;
     // redis-rb tries the next sentinel after a lost connection, but not after an `AUTH` error.
     client.is_killed |= matches!(client.state, ClientState::LoggingIn(_));
-    on_hangup(id.slot, clients, registries, outboxes, env);
-    clients.wake(id);
+    context.on_hangup(id.slot);
+    context.clients.wake(id);
 }

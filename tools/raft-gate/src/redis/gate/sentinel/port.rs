@@ -8,10 +8,9 @@ use raft_commands::redis::Reply;
 use raft_commands::redis::table::REDIS_VERSION;
 
 use super::{Sentinel, run_id};
-use crate::redis::gate::clients::{Client, Clients};
+use crate::redis::gate::clients::Client;
 use crate::redis::gate::environment::Environment;
 use crate::redis::gate::local::render_sections;
-use crate::redis::gate::types::ClientId;
 
 impl Sentinel {
     /// Whether new connections should wait in the kernel's queue, because the gate has just started.
@@ -19,31 +18,19 @@ impl Sentinel {
         self.roster.is_empty() && !self.is_roster_stale
     }
 
-    /// Adds a client of the Sentinel port, unless the gate has lost the leader. Some clients take any reply as
-    /// final, but all try the next sentinel after a closed connection.
-    pub(crate) fn connect_sentinel_client(
-        &self,
-        address: String,
-        max_clients: usize,
-        clients: &mut Clients,
-        env: &Environment,
-    ) -> Option<ClientId> {
-        if self.is_roster_stale {
-            None
-        } else {
-            clients.connect_on_sentinel_port(address, max_clients, env)
-        }
+    /// Whether new connections are closed, because the gate has lost the leader. Some clients take
+    /// any reply as final, but all try the next sentinel after a closed connection.
+    pub(crate) const fn is_port_closed(&self) -> bool {
+        self.is_roster_stale
     }
 
     /// The reply to `INFO` for the `requested` sections.
     pub(crate) fn sentinel_info(
         &self,
-        slot: usize,
+        client: &Client,
         requested: &[Bytes],
-        clients: &Clients,
         env: &Environment,
     ) -> Reply {
-        let client = &clients[slot];
         let server_section = format!(
             "redis_version:{REDIS_VERSION}\r\nredis_mode:sentinel\r\nrun_id:{}\r\ntcp_port:{}\r\n\
              uptime_in_seconds:{}\r\n",
@@ -51,10 +38,8 @@ impl Sentinel {
             client.dialed_address().map_or(0, |address| address.port),
             env.uptime().as_secs(),
         );
-        render_sections(
-            [("Server", server_section), ("Sentinel", self.masters_info(client, env))],
-            requested,
-        )
+        let sections = [("Server", server_section), ("Sentinel", self.masters_info(client, env))];
+        render_sections(sections, requested)
     }
 
     fn masters_info(&self, client: &Client, env: &Environment) -> String {

@@ -30,7 +30,7 @@ impl Sentinel {
         if let ("sentinel|get-master-addr-by-name" | "sentinel|master", [name]) =
             (subcommand, args.remaining())
         {
-            self.warn_of_unknown_name(slot, name, clients, env);
+            self.warn_of_unknown_name(&clients[slot], name, env);
         }
         let client = &clients[slot];
         Ok(match subcommand {
@@ -41,18 +41,15 @@ impl Sentinel {
                 None => Reply::NullArray,
             },
             "sentinel|master" => match self.look_up_master(slot, clients, env)? {
-                Some(address) => self.describe_master(slot, args.next()?, &address, clients, env),
+                Some(address) => self.describe_master(&clients[slot], args.next()?, &address, env),
                 None => Reply::error("No such master with that name"),
             },
             "sentinel|masters" => match self.look_up_master(slot, clients, env)? {
                 Some(address) => {
                     let names =
                         env.settings().sentinel.master_names.iter().cloned().map(Bytes::from);
-                    Reply::Array(
-                        names
-                            .map(|name| self.describe_master(slot, name, &address, clients, env))
-                            .collect(),
-                    )
+                    let describe = |name| self.describe_master(&clients[slot], name, &address, env);
+                    Reply::Array(names.map(describe).collect())
                 }
                 None => Reply::Array(Vec::new()),
             },
@@ -67,14 +64,7 @@ impl Sentinel {
     }
 
     /// The Sentinel port replies for any master name, but its events carry only the configured ones.
-    fn warn_of_unknown_name(
-        &mut self,
-        slot: usize,
-        name: &[u8],
-        clients: &Clients,
-        env: &Environment,
-    ) {
-        let client = &clients[slot];
+    fn warn_of_unknown_name(&mut self, client: &Client, name: &[u8], env: &Environment) {
         if client.is_on_sentinel_port
             && env.now() >= self.next_name_warning_at
             && env.settings().sentinel.master_names.iter().all(|known| known.as_bytes() != name)
@@ -120,10 +110,9 @@ impl Sentinel {
 
     fn describe_master(
         &self,
-        slot: usize,
+        client: &Client,
         name: Bytes,
         address: &Address,
-        clients: &Clients,
         env: &Environment,
     ) -> Reply {
         // Clients may require a minimum number of sentinels to monitor a master. The voters fill
@@ -131,7 +120,7 @@ impl Sentinel {
         let quorum = env.quorum_size().unwrap_or(1);
         let other_voter_count = 2 * (quorum - 1);
         let other_sentinel_count = self.other_gates(env).count().max(other_voter_count);
-        let is_doubtful = clients[slot].is_on_sentinel_port && !self.is_master_confirmed(env);
+        let is_doubtful = client.is_on_sentinel_port && !self.is_master_confirmed(env);
         Reply::map([
             ("name", Reply::Bulk(name)),
             ("ip", Reply::bulk(address.host.clone())),

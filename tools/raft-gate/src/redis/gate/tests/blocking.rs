@@ -90,7 +90,7 @@ fn nothing_is_popped_for_client_that_disconnects_after_wakeup() {
     let tickets = harness.open_link();
     check_replies(&mut harness, pusher, &[("RPUSH k a b", ":2")]);
     harness.notify(tickets.iter().copied().map(LinkNotification::Wake));
-    harness.gate.on_hangup(first.slot);
+    harness.gate.blocking().on_hangup(first.slot);
     harness.gate.disconnect(second.slot);
     check_replies(&mut harness, pusher, &[("LLEN k", ":2")]);
     assert_eq!(
@@ -109,7 +109,7 @@ fn unexecuted_pop_is_not_resent_after_hangup() {
     );
     harness.notify(tickets.into_iter().map(LinkNotification::Wake));
     let work = harness.next_work().unwrap();
-    harness.gate.on_hangup(second.slot);
+    harness.gate.blocking().on_hangup(second.slot);
     harness.max_calls_per_batch = 1;
     harness.complete(work);
     check_replies(&mut harness, pusher, &[("LLEN k", ":1")]);
@@ -123,7 +123,7 @@ fn first_attempt_is_not_sent_after_disconnect() {
     harness.feed(pipelined, &encode_pipeline("RPUSH k d; BLPOP k 1; LPOP k"));
     harness.feed(single, &encode_pipeline("BLPOP k 1; LPOP k"));
     harness.feed(closed, &encode_pipeline("BLPOP k 1"));
-    [single, pipelined].iter().for_each(|client| harness.gate.on_hangup(client.slot));
+    [single, pipelined].iter().for_each(|client| harness.gate.blocking().on_hangup(client.slot));
     harness.gate.disconnect(closed.slot);
     harness.assert_replies(single, "*-1");
     harness.assert_replies(pipelined, ":4 *-1");
@@ -302,7 +302,7 @@ fn first_attempt_is_sent_only_if_input_ends_right_after_the_command() {
         let (mut harness, client) = Harness::with_client();
         harness.feed(client, &encode_pipeline("RPUSH l x; BLPOP l 1; INCR n"));
         harness.advance_time(Duration::from_millis(delay_ms));
-        harness.gate.on_input_closed(client.slot, harness.now.time);
+        harness.gate.blocking().on_input_closed(client.slot, harness.now.time);
         harness.advance_time(Duration::from_millis(wait_ms));
         harness.assert_replies(client, replies);
     }
@@ -312,7 +312,7 @@ fn first_attempt_is_sent_only_if_input_ends_right_after_the_command() {
 fn queued_attempt_of_closed_connection_does_not_wait_for_a_leader() {
     let (mut harness, client) = Harness::with_client();
     harness.feed(client, &encode_pipeline("RPUSH l x; BLPOP l 1"));
-    harness.gate.on_input_closed(client.slot, harness.now.time);
+    harness.gate.blocking().on_input_closed(client.slot, harness.now.time);
     harness.gate.on_writes_delayed(harness.now.time);
     harness.assert_replies(client, ":1 *-1");
 }
