@@ -63,9 +63,11 @@ def build_checkout() -> Path:
     return TARGET / "release"
 
 
-def release_profile() -> str:
-    sections = re.split(r"(?m)^(?=\[)", (ROOT / "Cargo.toml").read_text())
-    return "".join(section for section in sections if section.startswith("[profile.release"))
+def split_manifest(directory: Path) -> tuple[str, str]:
+    """Returns the release profile of a Cargo.toml, and the rest."""
+    tables = re.split(r"(?m)^(?=\[)", (directory / "Cargo.toml").read_text())
+    profile = [table for table in tables if table.startswith("[profile.release")]
+    return "".join(profile), "".join(table for table in tables if table not in profile)
 
 
 def build_last_release() -> Path:
@@ -77,12 +79,10 @@ def build_last_release() -> Path:
         git("archive", "--output", partial / "sources.tar", commit)
         run(["tar", "-xf", "sources.tar"], cwd=partial)
         partial.rename(sources)
-    profile = DIRECTORY / "profile.toml"
-    profile.write_text(release_profile())
-    # A key that the checkout's profile lacks would keep the release's value.
-    settings = ["--config", "profile.release.debug=false", "--config", profile]
+    (profile, _), (_, rest) = split_manifest(ROOT), split_manifest(sources)
+    (sources / "Cargo.toml").write_text(rest + profile)
     programs = ["--bin", "raft", "--bin", "raft-gate"]
-    run([*BUILD, *settings, *programs, "--target-dir", "target"], cwd=sources)
+    run([*BUILD, *programs, "--target-dir", "target"], cwd=sources)
     return sources / "target/release"
 
 

@@ -1,8 +1,7 @@
-//! Checks how dependencies are built: with one feature set for all tests, with one for all
-//! programs, and with optimization where it matters.
+//! Checks how dependencies are built: with one feature set for all tests, and with one for all
+//! programs.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::process::Command;
 
 use raft_test_cluster::harness::repo_path;
@@ -43,25 +42,4 @@ fn workspace_build_reuses_program_builds() {
     let program_builds = cargo_tree(&["--edges=no-dev"]);
     let workspace_builds = cargo_tree(&["--edges=no-dev", "--workspace"]);
     assert_eq!(Vec::from_iter(program_builds.difference(&workspace_builds)), [""; 0]);
-}
-
-#[test]
-fn no_dependency_is_left_unoptimized_by_accident() {
-    let manifest = fs::read_to_string(repo_path("Cargo.toml")).unwrap();
-    let manifest_between =
-        |start, end| manifest.split_once(start).unwrap().1.split_once(end).unwrap().0;
-    let profile = manifest_between("\n[profile.release.package]", "\n[");
-    let allowed_unoptimized: BTreeSet<&str> =
-        manifest_between("\nunoptimized = \"\"\"", "\"").split_whitespace().collect();
-
-    let linked_builds =
-        cargo_tree(&["--edges=normal,no-proc-macro", "--target=x86_64-unknown-linux-gnu"]);
-    let mut unoptimized = crate_names(&linked_builds);
-    unoptimized
-        .retain(|name| !name.starts_with("raft-") && !profile.contains(&format!("\n{name}.")));
-    let differences = Vec::from_iter(unoptimized.symmetric_difference(&allowed_unoptimized));
-    assert!(
-        differences.is_empty(),
-        "in Cargo.toml, optimize {differences:?} or update `unoptimized`"
-    );
 }

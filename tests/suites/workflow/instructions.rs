@@ -9,12 +9,11 @@ const RELEASE_SCRIPT: &str = "tools/packaging/release";
 /// The exit code of the mock package build. It shows that the release script passed its checks.
 const EXIT_BUILD_STARTED: i32 = 42;
 
-/// A mock `cargo` that "builds" `raft` by copying the file `cost`, and prints the profile override
-/// that it is given.
+/// A mock `cargo` that "builds" `raft` by copying the file `cost`, and prints the manifest.
 const MOCK_CARGO: &str = r#"#!/bin/sh
 mkdir -p target/release
 cp cost target/release/raft
-for word; do case $word in *.toml) cat "$word" >&2 ;; esac; done
+cat Cargo.toml >&2
 "#;
 
 /// Mock instruction counts. Only `HSET` depends on the build, and one round of the current commit
@@ -43,6 +42,7 @@ fn checkout_with_cost(cost: &str) -> MockCheckout {
     checkout.run_expecting("git init --quiet", 0);
     let releases = ["2000", "1000"].map(|released_cost| {
         checkout.write("cost", released_cost);
+        checkout.write("Cargo.toml", "[profile.release]\ndebug = true\n[released]\n");
         checkout.commit();
         checkout.run_expecting("git rev-parse HEAD", 0).trim().to_owned()
     });
@@ -65,7 +65,8 @@ fn release_requires_comparison_of_its_commit() {
     assert_release_blocked(&checkout);
     let output = checkout.run_expecting(COMPARE_SCRIPT, 0);
     assert_contains(&output, "| hset | 1,020 | 1,000 |");
-    assert_contains(&output, RELEASE_PROFILE);
+    assert_contains(&output, &format!("[released]\n{RELEASE_PROFILE}"));
+    assert!(!output.contains("debug = true"), "{output}");
     checkout.run_expecting(RELEASE_SCRIPT, EXIT_BUILD_STARTED);
 
     checkout.write("edit.rs", "");
