@@ -23,7 +23,7 @@ use super::support::{
     reply_to_read, reply_to_write, session_fields, start_session_node, unknown_outcome_reason,
     write_reply,
 };
-use crate::blocking::survey;
+use crate::survey;
 use crate::{
     AttemptResult, Client, Endpoint, LeaderFinder, Options, RejectionReason, SwapResult,
     UnknownOutcomeReason, Value, Watch,

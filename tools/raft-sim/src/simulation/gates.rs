@@ -35,6 +35,7 @@ use self::client::{ClientContext, RedisClient};
 use self::process::{DialRequest, GateOutput, GateProcess};
 use super::clients::auth::client_auth;
 use super::clients::connection::{Timer, dial, endpoints};
+use super::clients::leader_probe::SimLeaderProbe;
 use super::event_queue::SimEvent;
 use super::host::sim_io::{SharedNetwork, SimStream};
 use super::invariants::CheckError;

@@ -19,7 +19,7 @@ mod invariants;
 mod network;
 pub(crate) mod random;
 mod recovery;
-mod report;
+pub(crate) mod report;
 mod scenario;
 
 use std::cell::RefCell;
@@ -53,6 +53,7 @@ use self::network::{Network, SocketOwner};
 use self::random::Random;
 use self::report::trace::Trace;
 pub use self::report::{RunReport, Violation};
+use self::report::{markers, recorder};
 pub use self::scenario::{Fault, Scenario, ScenarioOverrides};
 use crate::check::History;
 use crate::disk::SimulatedDisk;

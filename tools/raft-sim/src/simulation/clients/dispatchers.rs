@@ -35,7 +35,7 @@ const SHARING_PERMILLE: u64 = 750;
 
 /// A request that a client submits to its dispatcher.
 #[derive(Debug)]
-pub(super) struct Submission {
+pub(crate) struct Submission {
     pub(super) dispatcher_index: usize,
     pub(crate) request: ClientRequest,
     pub(crate) timeout: Duration,

@@ -16,7 +16,6 @@ use crate::check::gates::{
     ConnectionCounters, CounterKind, GateOperation, HASH_KEY, OperationResult, PendingOperation,
     STRING_KEY,
 };
-use crate::simulation::host::sim_io::SimStream;
 use crate::simulation::invariants::CheckError;
 use crate::simulation::random::Random;
 use crate::simulation::report::recorder;

@@ -23,7 +23,6 @@ use crate::check::gates::{
     ConnectionCounters, GateHistory, GateOperation, OperationResult, PendingOperation, QUEUE_KEYS,
     SubscriptionId,
 };
-use crate::simulation::host::sim_io::SimStream;
 use crate::simulation::invariants::CheckError;
 use crate::simulation::random::Random;
 use crate::simulation::report::recorder;

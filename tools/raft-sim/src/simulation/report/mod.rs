@@ -1,6 +1,6 @@
 //! The result of a simulation run.
 
-mod markers;
+pub(super) mod markers;
 pub(crate) mod recorder;
 mod regression_markers;
 pub(super) mod trace;
