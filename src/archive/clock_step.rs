@@ -60,11 +60,9 @@ impl ClockStep {
         is_confirmed: bool,
     ) -> Option<ClockStep> {
         let jump = ClockStep { before, after, may_be_outage: false };
-        // The first reading needs no date, which may be lost: an outage only makes a name too late.
-        let has_same_leader = after.is_dated && before.last.term == after.last.term;
         let is_step = jump.backward() > jump.tolerance()
             || is_confirmed && jump.forward().max(jump.backward()) > MAX_DATE_JITTER
-            || has_same_leader && jump.forward() > MAX_LEADER_PAUSE;
+            || jump.has_same_leader() && jump.forward() > MAX_LEADER_PAUSE;
         is_step.then_some(jump)
     }
 
@@ -128,8 +126,14 @@ impl ClockStep {
         if self.is_dated() || self.backward().is_zero() { Duration::ZERO } else { NAME_ROUNDING }
     }
 
-    const fn tolerance(&self) -> Duration {
-        if self.is_dated() { MAX_DATE_JITTER } else { MAX_CLOCK_SKEW }
+    /// Whether the log shows that one leader's clock has changed. The first reading needs no date,
+    /// which may be lost.
+    fn has_same_leader(&self) -> bool {
+        self.after.is_dated && self.before.last.term == self.after.last.term
+    }
+
+    fn tolerance(&self) -> Duration {
+        if self.is_dated() || self.has_same_leader() { MAX_DATE_JITTER } else { MAX_CLOCK_SKEW }
     }
 
     /// Log time goes back if an idle cluster restarts, which counts as no time.

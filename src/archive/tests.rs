@@ -196,6 +196,7 @@ fn step_of_leader_clock_is_found_if_the_earlier_offset_is_lost() {
     for (leader, expected) in [
         (SET_FORWARD, [(99, Some(99)), (315, None), (HOURS_2 + 315, Some(315))]),
         (SET_BACK, [(68, Some(68)), (85, None), (101, Some(131))]),
+        (|index| if index >= 100 { -4 } else { 0 }, [(90, Some(90)), (98, None), (101, Some(105))]),
     ] {
         // Only the names date the entries before the step.
         let mut logs = build_logs(leader, None, 0);
