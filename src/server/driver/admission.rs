@@ -1,5 +1,5 @@
-//! Decides whether this node accepts writes now, for both write paths: `writes.rs` asks about one
-//! write, and `direct_writes.rs` about a whole run.
+//! Decides whether this node accepts writes now, for both write paths: the general one asks about
+//! one write, and the fast one about a whole run.
 //!
 //! A run doesn't show its commands. So a rule that needs the command has to defer a run, whose
 //! writes then come back one by one.

@@ -30,7 +30,6 @@ mod snapshots;
 mod admission;
 mod apply;
 mod consensus_outputs;
-mod direct_writes;
 mod inputs;
 mod iteration;
 mod reads;
