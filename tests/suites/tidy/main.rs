@@ -231,7 +231,12 @@ fn log_records_of_the_library_have_a_stable_target() {
             "log_enabled!(",
             "module_path!(",
         ] {
-            if text.split(call).skip(1).any(|args| !args.starts_with("target:")) {
+            // The target is the first argument, or follows the logger.
+            let has_target = |args: &str| {
+                let mut args = args.split(',').map(str::trim);
+                args.find(|arg| !arg.starts_with("logger:")).unwrap().starts_with("target:")
+            };
+            if !text.split(call).skip(1).all(has_target) {
                 violations
                     .push(format!("{}: {call}) needs a target from `log_target`", source.path));
             }
