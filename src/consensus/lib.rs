@@ -115,11 +115,8 @@
 //! });
 //! let positions = |range: IndexRange| range.first.0 as usize - 1..range.last.0 as usize;
 //! let command = b"hello";
-//! let mut proposal = Some(Input::Propose {
-//!     token: RequestToken(1),
-//!     kind: EntryKind::COMMAND,
-//!     bytes: BatchBuilder::entry_bytes(command) as u64,
-//! });
+//! let bytes = BatchBuilder::entry_bytes(command) as u64;
+//! let mut proposal = Some(Input::Propose { token: RequestToken(1), kind: EntryKind::COMMAND, bytes });
 //!
 //! // Simulate two seconds, with a network and disks that take no time.
 //! for _ in 0..200 {
@@ -127,8 +124,8 @@
 //!     let mut network = Vec::new();
 //!     for (from, Node { core, log, applied_commands }) in members.into_iter().zip(&mut nodes) {
 //!         core.handle(now, Input::Tick);
-//!         // The first leader proposes the command.
-//!         if let Some(input) = proposal.take_if(|_| core.leadership_term().is_some()) {
+//!         // The first leader that is ready for clients proposes the command.
+//!         if let Some(input) = proposal.take_if(|_| core.proposal_error(bytes).is_none()) {
 //!             core.handle(now, input);
 //!         }
 //!         while let Some(output) = core.poll() {
