@@ -11,6 +11,7 @@ pub fn resident_bytes() -> Option<u64> {
 
 /// Parses the field `name`, in bytes, from a `/proc` file with lines like `VmRSS: 1024 kB`.
 #[must_use]
+#[inline]
 pub fn parse_proc_size(text: &str, name: &str) -> Option<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix(name))?;
     line.trim().strip_suffix(" kB")?.parse().ok().map(|kib: u64| kib << 10)
