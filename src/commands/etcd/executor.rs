@@ -200,12 +200,12 @@ fn run_request(
     request: &Request,
     budget: Budget,
 ) -> ResponseAndBudget {
-    let is_standalone = request.is_standalone;
     let mut executor = TxnExecutor {
         access,
         common,
         budget,
-        is_standalone,
+        is_standalone: request.is_standalone,
+        is_continuation: request.is_continuation,
         is_partial: false,
         deleted_key_count: 0,
     };

@@ -36,6 +36,10 @@ use super::{attached_lease_id, lease_session_name, to_key_range};
 /// to delete.
 const MAX_DELETED_KEYS: usize = 100_000;
 
+/// The number of keys per entry for a deletion that can't be atomic anyway. The event loops of all
+/// nodes apply an entry at the same time, so a long one could cost the leader its quorum.
+const KEYS_PER_PARTIAL_DELETE: usize = 8192;
+
 /// The encoded size of a put effect, excluding its key and value.
 const PUT_EFFECT_BYTES: usize = 64;
 
@@ -64,6 +68,8 @@ pub(super) struct TxnExecutor<'a> {
     pub(super) budget: Budget,
     /// Whether the client sent a single operation rather than a transaction.
     pub(super) is_standalone: bool,
+    /// See [`Request::is_continuation`](super::Request).
+    pub(super) is_continuation: bool,
     /// Set if a standalone deletion reached the entry or memory limit, and left keys for the next
     /// request.
     pub(super) is_partial: bool,
@@ -291,18 +297,20 @@ impl TxnExecutor<'_> {
         let range = to_key_range(&request.key, &request.range_end);
         let projection = if request.prev_kv { Projection::WithValue } else { Projection::KeyOnly };
         let live_view = self.access.store().live_view(self.common);
-        let (_, keys) = current_keys(live_view, &range, &mut self.budget)?;
+        let (key_count, keys) = current_keys(live_view, &range, &mut self.budget)?;
         // The gate repeats a standalone deletion until all keys are gone. That doesn't work for a
         // transaction, which must be atomic, or with `prev_kv`, where the response must contain all
         // keys.
         let may_be_partial = self.is_standalone && !request.prev_kv;
+        let is_stepwise = may_be_partial && (self.is_continuation || key_count > MAX_DELETED_KEYS);
+        let max_keys = if is_stepwise { KEYS_PER_PARTIAL_DELETE } else { MAX_DELETED_KEYS };
         let mut kvs = Vec::new();
         let mut logged_bytes = self.access.logged_bytes();
         for key in keys {
             self.deleted_key_count += 1;
             logged_bytes += key.key.len() + DELETE_EFFECT_BYTES;
             let is_entry_full =
-                self.deleted_key_count > MAX_DELETED_KEYS || logged_bytes > MAX_EFFECT_BYTES;
+                self.deleted_key_count > max_keys || logged_bytes > MAX_EFFECT_BYTES;
             let is_out_of_memory = self.budget.memory_cost(key.key, 0) > self.budget.memory_bytes;
             if may_be_partial && (is_entry_full || (is_out_of_memory && !kvs.is_empty())) {
                 self.is_partial = true;

@@ -33,7 +33,7 @@ pub const MAX_INLINE_REQUEST_BYTES: usize = 32 << 10;
 /// The field number of `txn` in a [`Request`].
 const REQUEST_TXN_TAG: u32 = 1;
 
-/// The maximum number of fields in an encoded [`Request`]. Six are defined; the rest is headroom
+/// The maximum number of fields in an encoded [`Request`]. Seven are defined; the rest is headroom
 /// for newer gates.
 const MAX_REQUEST_FIELDS: usize = 8;
 
@@ -73,6 +73,9 @@ crate::messages! {
         11 lists_leases: bool [bool],
         /// The gate's [`TxnLimit`], or 0 for the default. Older nodes ignore this field.
         12 max_txn_ops: u32 [uint32],
+        /// Whether this delete continues a partial one, and so needn't be atomic. Older nodes
+        /// ignore this field.
+        13 is_continuation: bool [bool],
     }
 
     /// The response to a [`Request`].
