@@ -82,6 +82,9 @@ text_enum! {
         BadRead = "bad_read",
 
         // Capacity
+        /// Clients have been writing more than the network, the disks or the state machine can take
+        /// for 2 s. See [Overload](limits.md#overload).
+        Overloaded = "overloaded",
         /// The data has reached 90 % of [what the volume can hold](limits.md#disk).
         DiskLow = "disk_low",
         /// The data has outgrown the volume. As leader, the node rejects writes that add data.

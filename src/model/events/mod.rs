@@ -139,7 +139,8 @@ pub use gate::GateLogEvent;
 pub use health::HealthCode;
 pub use node::LogEvent;
 pub use reasons::{
-    CloseReason, GoodbyeReason, RoleChangeReason, TransferStatus, VoteRejectionReason,
+    CloseReason, GoodbyeReason, OverloadedResource, RoleChangeReason, TransferStatus,
+    VoteRejectionReason,
 };
 pub use supervisor::SupervisorLogEvent;
 

@@ -258,6 +258,14 @@ events! {
         /// A commit took at least 250 ms.
         SlowCommit "slow_commit" Debug RAFT [repeated, seconds] recorded
             => "a commit took {seconds}";
+        /// The leader has been [overloaded](limits.md#overload) for `seconds`, and has rejected
+        /// `rejected` writes meanwhile. `resource` is `network`, `disk` or `state_machine`. Repeated
+        /// every 10 s.
+        Overloaded "overloaded" Warn [reason: safe, rejected, resource: safe, seconds]
+            => "overloaded for {seconds}, with {rejected} writes rejected: {reason}";
+        /// The overload has ended, or the node is no longer the leader.
+        OverloadEnded "overload_ended" Info [rejected, resource: safe, seconds] recorded
+            => "the overload has ended after {seconds}, with {rejected} writes rejected";
         /// A batch of scripts or commands took at least 250 ms. `script` is the slow script's
         /// SHA-1.
         SlowExecution "slow_execution" Warn [repeated, script, script_seconds, seconds];

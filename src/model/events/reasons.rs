@@ -77,3 +77,29 @@ text_enum! {
         Failing = "the node is stopping",
     }
 }
+
+text_enum! {
+    /// What limits the throughput of an overloaded leader.
+    OverloadedResource {
+        Network = "network",
+        Disk = "disk",
+        StateMachine = "state_machine",
+    }
+}
+
+impl OverloadedResource {
+    /// What is too slow, and what an operator can do about it.
+    #[must_use]
+    pub const fn diagnosis(self) -> &'static str {
+        match self {
+            OverloadedResource::Network => {
+                "the network from the leader to its followers is full; if the leader's link is \
+                 slower than the others, run `raft-ctl transfer-leader`"
+            }
+            OverloadedResource::Disk => "the disks can't store the writes any faster",
+            OverloadedResource::StateMachine => {
+                "the state machine can't execute the commands or scripts any faster"
+            }
+        }
+    }
+}

@@ -1,22 +1,27 @@
-//! Decides whether this node accepts writes now, for both write paths: the general one asks about
-//! one write, and the fast one about a whole run.
+//! Decides whether and when this node accepts a write, for both write paths: the general one asks
+//! about one write, and the fast one about a whole run.
 //!
-//! A run doesn't show its commands. So a rule that needs the command has to defer a run, whose
-//! writes then come back one by one.
+//! *When* is up to the `flow` component: a write waits in its queue until the log has room.
+//! *Whether* is decided after that, against the log at that time. A run doesn't show its commands.
+//! So a rule that needs the command has to defer a run, whose writes then come back one by one.
 
 use bytes::Bytes;
-use raft_model::EntryKind;
+use raft_consensus::RaftError;
+use raft_model::{EntryKind, Index, LogId};
 use raft_wire::RequestBody;
 
 use super::Driver;
 use super::capacity::held_reply_bytes;
-use super::clients::RequestError;
-use super::consensus::ClientId;
-use super::execution::is_machine_far_behind;
+use super::clients::{RequestError, Requester};
+use super::consensus::{ClientId, RaftHandle, Waiter};
+use super::flow::{Lane, Load, WaitingWrite, WriteId};
 
 /// An upper bound on what a run adds to the memory estimate, per byte of its frames. The overhead
 /// of cached entries dominates for the shortest frames.
 const MEMORY_PER_FRAME_BYTE: u64 = 10;
+
+/// An upper bound on what an entry has in addition to its command: a header and a user name.
+const MAX_ENTRY_OVERHEAD_BYTES: u64 = 512;
 
 /// The writes that ask for admission.
 #[derive(Clone, Copy, Debug)]
@@ -35,21 +40,120 @@ pub(super) enum Admission {
     Append(EntryKind),
     /// Let the executor turn the write into an entry.
     Execute,
-    /// Ask again: about one write when the executor's job has finished, and about the writes of a
-    /// run one by one.
+    /// Ask again about the writes of a run, one by one.
     Defer,
 }
 
+/// When a write is admitted.
+impl Driver {
+    /// Admits a write that has just arrived, or lets it wait for its turn.
+    pub(super) fn handle_write(
+        &mut self,
+        waiter: Waiter,
+        command: Bytes,
+    ) -> Result<(), RequestError> {
+        if self.join_earlier_attempt(waiter, &command, None)? {
+            return Ok(());
+        }
+        let needs_execution = self.replica.needs_execution(&command);
+        let lane = if needs_execution { Lane::Executor } else { Lane::Direct };
+        if self.is_turn_of(waiter.client, lane) && fits_log(&self.consensus, &command) {
+            return self.start_write(waiter, command);
+        }
+        let applied_before = self.replica.applied_index();
+        self.flow.enqueue(lane, WaitingWrite { waiter, command, applied_before })
+    }
+
+    /// Whether the client's next write in this lane needn't wait.
+    #[inline]
+    pub(super) fn is_turn_of(&self, client: ClientId, lane: Lane) -> bool {
+        self.flow.may_bypass_queue(client, lane) && self.open_lanes().contains(&lane)
+    }
+
+    /// The lanes that take a write now.
+    fn open_lanes(&self) -> &'static [Lane] {
+        const BOTH: &[Lane] = &[Lane::Direct, Lane::Executor];
+        let room = self.flow.room();
+        if self.execution.blocks_proposals() {
+            // A running executor job may depend on the current end of the log.
+            &[]
+        } else if self.consensus.raft().leadership_term().is_none() || self.consensus.is_stopping()
+        {
+            // The write will be rejected, so it needs no room.
+            BOTH
+        } else if !Load::default().is_below(room) {
+            &[]
+        } else if self.execution.can_take_write(room) {
+            BOTH
+        } else {
+            &[Lane::Direct]
+        }
+    }
+
+    /// Admits waiting writes while the log has room. Returns whether any left the queue.
+    pub(super) fn admit_waiting_writes(&mut self) -> bool {
+        self.flow.observe_log(&mut self.consensus, &self.replica);
+        let waiting_count = self.flow.waiting_write_count();
+        while self.flow.waiting_write_count() > 0
+            && let lanes = self.open_lanes()
+            && let Some(WaitingWrite { waiter, command, applied_before }) =
+                self.flow.dequeue(lanes, |command| fits_log(&self.consensus, command))
+        {
+            let result = match self.join_earlier_attempt(waiter, &command, Some(applied_before)) {
+                Ok(false) => self.start_write(waiter, command),
+                joined => joined.map(drop),
+            };
+            if let Err(error) = result {
+                self.clients.reject(waiter.client, waiter.request_id, &error);
+            }
+        }
+        self.flow.waiting_write_count() < waiting_count
+    }
+
+    /// Gives a retry the outcome of an earlier attempt that is in the log. For a retry that has
+    /// waited, that includes an attempt that was applied in the meantime, after `applied_before`.
+    /// Returns false if there is no such attempt.
+    fn join_earlier_attempt(
+        &mut self,
+        waiter: Waiter,
+        command: &Bytes,
+        applied_before: Option<Index>,
+    ) -> Result<bool, RequestError> {
+        let Driver { consensus, clients, replica, access, flow, .. } = self;
+        let (Some(term), Some(write)) = (consensus.leader_term(), WriteId::of(None, command))
+        else {
+            return Ok(false);
+        };
+        let author = access.entry_author(clients, replica, waiter.client);
+        let write = WriteId { user: author.as_deref().and_then(Requester::user), ..write };
+        let pending = flow.find_earlier_attempt(replica, write);
+        let applied =
+            applied_before.filter(|index| *index < replica.applied_index()).and_then(|index| {
+                let cached = replica.common_state().cached_response(&write.session, write.user);
+                cached.filter(|(entry, _)| entry.index > index)
+            });
+        if pending.is_none() && applied.is_none() {
+            return Ok(false);
+        }
+        let body = RequestBody::Write(command.clone());
+        access.authorize_request(consensus, clients, replica, waiter.client, &body)?;
+        if let Some((entry, response)) = applied {
+            clients.complete_write(consensus.now(), waiter, entry, response);
+            clients.finish_write_replies();
+        } else if let Some(index) = pending {
+            flow.join(LogId::new(term, index), waiter);
+        }
+        Ok(true)
+    }
+}
+
+/// Whether a write is admitted.
 impl Driver {
     /// Applies the admission rules. Their order determines which rejection a client gets.
     // Inlining leaves each path with only the branches for its kind of `Writes`.
     #[inline(always)]
     pub(super) fn admit(&mut self, writes: Writes<'_>) -> Result<Admission, RequestError> {
         let Driver { consensus, clients, log, replica, access, snapshots, capacity, .. } = self;
-        // A running executor job may depend on the current end of the log.
-        if self.execution.blocks_proposals() {
-            return Ok(Admission::Defer);
-        }
         if access.needs_authorization(replica) {
             let Writes::One(client, command) = writes else { return Ok(Admission::Defer) };
             let body = RequestBody::Write(command.clone());
@@ -72,13 +176,6 @@ impl Driver {
                 let Writes::One(_, command) = writes else { return Ok(Admission::Defer) };
                 capacity.check_growth(consensus, log, replica, snapshots, reply_bytes, command)?;
             }
-            if replica.has_custom_machine() && replica.is_lagging(consensus) {
-                // Each write adds to the backlog.
-                let Writes::One(..) = writes else { return Ok(Admission::Defer) };
-                if is_machine_far_behind(consensus, replica) {
-                    return Err(RequestError::busy(consensus));
-                }
-            }
         }
         self.members.check_feature_level(consensus, replica, required_level)?;
         Ok(match writes {
@@ -86,4 +183,11 @@ impl Driver {
             _ => Admission::Append(kind),
         })
     }
+}
+
+/// Whether the entry of a command stays within `MaxUnpersistedBytes`. The window doesn't ensure
+/// that, because entries can be applied before this node's own disk has them.
+fn fits_log(consensus: &RaftHandle, command: &[u8]) -> bool {
+    let bytes = command.len() as u64 + MAX_ENTRY_OVERHEAD_BYTES;
+    consensus.raft().proposal_error(bytes) != Some(RaftError::Busy)
 }

@@ -144,13 +144,14 @@ impl Driver {
 
     /// Completes the pending requests that depend on which node is the leader.
     fn handle_leadership_change(&mut self) {
-        let Driver { consensus, clients, replica, members, snapshots, .. } = self;
+        let Driver { consensus, clients, replica, members, snapshots, flow, .. } = self;
         // This node has gained or lost leadership.
         if consensus.update_leader_term() {
             replica.abandon_checkpoint(consensus.now());
             replica.reject_deferred_reads(consensus, clients);
             snapshots.reject_on_leadership_loss(consensus, clients);
             replica.abandon_writes(consensus, clients);
+            flow.on_leadership_changed(consensus, clients);
             members.schedule_reconcile();
         }
         // The known leader has changed, which also affects a follower.

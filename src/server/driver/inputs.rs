@@ -187,6 +187,7 @@ impl Driver {
 
     fn on_client_disconnected(&mut self, client: ClientId) {
         self.clients.remove(client);
+        self.flow.on_client_disconnected(self.consensus.now(), client);
         self.execution.drop_streaming_responses(self.consensus.outbox(), client);
         let (streams, mut context) = self.streams_and_context();
         streams.on_client_disconnected(&mut context, client);

@@ -72,9 +72,10 @@ impl Driver {
 
     /// Runs the first stage of the write pipeline that has work. Returns false if no stage has any.
     fn step(&mut self) -> bool {
-        // Propose. Client writes were proposed on arrival. The read index request and the clock
-        // offset are batched with them.
-        self.replica.request_read_index(&mut self.consensus)
+        // Propose. Most client writes were proposed on arrival. Those that had to wait, the read
+        // index request and the clock offset are batched with them.
+        self.admit_waiting_writes()
+            || self.replica.request_read_index(&mut self.consensus)
             || self.propose_clock_offset()
             // Replicate and persist. Frames go first, because they have to cross the network.
             || self.consensus.flush_peers()
@@ -110,6 +111,7 @@ impl Driver {
             self.access.deadline(),
             self.members.deadline(),
             self.snapshots.deadline(&self.consensus),
+            self.flow.deadline(self.consensus.now()),
             self.execution.deadline(),
             self.can_propose().then(|| self.replica.checkpoint_deadline(&self.consensus)).flatten(),
         ])
@@ -211,8 +213,9 @@ impl Driver {
     }
 
     fn expire_requests(&mut self) {
-        let Driver { consensus, clients, replica, snapshots, execution, .. } = self;
+        let Driver { consensus, clients, replica, snapshots, flow, execution, .. } = self;
         replica.expire_writes(consensus, clients);
+        flow.tick(consensus, clients, execution.has_writes());
         replica.reject_timed_out_reads(consensus, clients, execution.blocks_proposals());
         snapshots.expire_requests(consensus, clients);
         execution.expire_requests(consensus, clients, replica);

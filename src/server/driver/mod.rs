@@ -21,6 +21,7 @@ mod capacity;
 mod clients;
 mod consensus;
 mod execution;
+mod flow;
 mod log;
 mod members;
 mod replica;
@@ -51,9 +52,10 @@ pub use self::clients::{AuthorizeError, ClientRead, Clients, Denial, RequestErro
 use self::consensus::RaftHandle;
 pub use self::consensus::{
     AuditedChange, ChangeSubject, ClientId, DownloadKind, DriverOutput, FatalError, Job, JobReport,
-    NodeEvent, NodeLimits, NodeMetadata, PeerMetrics,
+    NodeEvent, NodeLimits, NodeMetadata, Overload, PeerMetrics,
 };
 use self::execution::JobScheduler;
+use self::flow::FlowControl;
 pub use self::inputs::DriverInput;
 use self::iteration::IterationBudget;
 pub use self::log::ArchiveMonitor;
@@ -83,6 +85,7 @@ pub struct Driver {
     access: AccessControl,
     members: MembershipManager,
     snapshots: SnapshotManager,
+    flow: FlowControl,
     execution: JobScheduler,
     capacity: CapacityTracker,
     /// The remaining work budget of this iteration.
@@ -135,6 +138,7 @@ impl Driver {
                 setup.snapshot_policy,
                 setup.snapshots,
             ),
+            flow: FlowControl::new(&replica),
             execution: JobScheduler::default(),
             capacity: CapacityTracker::new(&consensus),
             budget: IterationBudget::default(),

@@ -101,7 +101,7 @@ impl Driver {
     /// Whether to read more requests from this client.
     #[must_use]
     pub fn can_accept_requests(&self, client: ClientId) -> bool {
-        self.clients.can_accept_requests(client)
+        self.clients.can_accept_requests(client) && self.flow.can_accept_requests(client)
     }
 
     /// The client's user name, if it has authenticated as a user.

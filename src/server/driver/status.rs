@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use raft_consensus::{RoleKind, VoterCount, is_quorum};
-use raft_model::events::HealthCode;
+use raft_model::events::{HealthCode, OverloadedResource};
 use raft_model::{Index, Member, NodeId};
 use raft_ops::metrics::Histogram;
 use raft_wire::{HealthReason, PeerReport, StatusReply, StatusRole};
@@ -58,6 +58,10 @@ pub struct Metrics {
     /// The number of writes that ended with an unknown outcome, or were overwritten by another
     /// leader.
     pub failed_writes: u64,
+    /// The number of writes that were rejected after, or instead of, waiting for the log.
+    pub shed_writes: u64,
+    /// The resource that is too slow for the writes, if this leader is overloaded.
+    pub overloaded_resource: Option<OverloadedResource>,
     /// How often the node has seen a new leader, or the same leader in a new term.
     pub leader_changes: u64,
     /// The requests and logins that this node has rejected.
@@ -154,6 +158,7 @@ impl Driver {
             access,
             members,
             snapshots,
+            flow,
             execution,
             capacity,
             ..
@@ -165,6 +170,7 @@ impl Driver {
             capacity.volume_problem(snapshots),
             log.commit_problem(consensus, members.role_since()),
             execution.health_problem(consensus),
+            flow.health_problem(),
             capacity.memory_problem(consensus, replica),
             clients.health_problem(),
             replica.replay_problem(),
@@ -243,6 +249,7 @@ impl Driver {
     pub fn is_idle(&self) -> bool {
         self.log.is_idle()
             && self.execution.is_idle()
+            && self.flow.waiting_write_count() == 0
             && !self.consensus.has_output()
             && self.consensus.raft().is_all_durable()
     }
@@ -253,7 +260,8 @@ impl Driver {
         PendingWork {
             entry_bytes: self.log.cache().bytes(),
             proposal_count: self.consensus.pending_proposal_count()
-                + self.replica.pending_write_count(),
+                + self.replica.pending_write_count()
+                + self.flow.waiting_write_count(),
             read_count: self.replica.pending_read_count(),
             query_bytes: self.replica.query_bytes(&self.clients),
         }
@@ -269,6 +277,8 @@ impl Driver {
             read_latency: requests.read_latency.clone(),
             write_latency: requests.write_latency.clone(),
             failed_writes: requests.failed_writes,
+            shed_writes: self.flow.shed_write_count(),
+            overloaded_resource: self.flow.overloaded_resource(),
             leader_changes: self.members.leader_changes(),
             local_rejections: audit.local_rejections.clone(),
             gate_rejections: audit.gate_rejections.clone(),

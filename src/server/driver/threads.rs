@@ -102,14 +102,9 @@ impl Driver {
             &mut self.consensus,
             &mut self.clients,
             &mut self.replica,
+            &mut self.flow,
             report,
         );
-        // Resume the writes that were deferred because the job depended on the end of the log.
-        while let Some((waiter, command)) = self.execution.pop_deferred_write() {
-            if let Err(error) = self.handle_write(waiter, command) {
-                self.clients.reject(waiter.client, waiter.request_id, &error);
-            }
-        }
     }
 
     fn on_machine_job_done(&mut self, report: JobReport) {

@@ -1,6 +1,6 @@
 //! The write path from admission to the log append. It continues in `apply.rs`.
 //!
-//! `handle_write` proposes an admitted command to the Raft core. The core's decision then leads to
+//! `start_write` proposes an admitted command to the Raft core. The core's decision then leads to
 //! `append_proposal` or `on_proposal_rejected`. A `Waiter` identifies the client request that awaits
 //! the result. `append_buffered_writes` is the fast path, which appends a client's pipelined writes
 //! straight from its receive buffer.
@@ -15,19 +15,23 @@ use super::Driver;
 use super::admission::{Admission, Writes};
 use super::clients::RequestError;
 use super::consensus::{ClientId, Proposal, RaftHandle, Waiter};
+use super::flow::{Lane, Load, WriteId};
 
 impl Driver {
     /// Proposes a command, or queues it for the executor thread, which turns it into an entry; see
     /// `execution`.
-    pub(super) fn handle_write(
+    pub(super) fn start_write(
         &mut self,
         waiter: Waiter,
         command: Bytes,
     ) -> Result<(), RequestError> {
         match self.admit(Writes::One(waiter.client, &command))? {
             Admission::Append(kind) => self.propose_write(waiter, kind, command),
-            Admission::Execute => self.execution.queue_write(&self.consensus, waiter, command),
-            Admission::Defer => self.execution.defer_write(&self.consensus, waiter, command),
+            Admission::Execute => {
+                self.execution.queue_write(waiter, command);
+                Ok(())
+            }
+            Admission::Defer => unreachable!("only a run is deferred"),
         }
     }
 
@@ -45,25 +49,31 @@ impl Driver {
         let run = Writes::Run { frame_bytes: reader.pending_bytes() as u64 };
         if reader.peek_short_write().is_none_or(|command| self.replica.needs_execution(command))
             || !self.consensus.is_leader()
+            || !self.is_turn_of(client, Lane::Direct)
             || !matches!(self.admit(run), Ok(Admission::Append(_)))
         {
             return 0;
         }
-        let Driver { consensus, clients, log, replica, access, .. } = self;
+        let Driver { consensus, clients, log, replica, access, flow, .. } = self;
         let (now, limits) = (consensus.now(), *consensus.limits());
         let feature_level = replica.common_state().feature_level();
         let max_count = max_count.min(clients.request_allowance(client));
         let Some(mut appender) = consensus.command_appender() else { return 0 };
-        let mut count = 0;
+        let (room, mut run) = (flow.room(), Load::default());
         reader.consume_writes(|write| {
-            if count == max_count
+            if run.entries == max_count as u64
+                || !run.is_below(room)
                 || !replica.is_plain_command(write.command, &limits, feature_level)
             {
                 return false;
             }
+            let write_id = WriteId::of(None, write.command);
+            if write_id.is_some_and(|id| flow.find_earlier_attempt(replica, id).is_some()) {
+                return false;
+            }
             let bytes = BatchBuilder::entry_bytes(write.command) as u64;
             let Some(header) = appender.append(bytes) else { return false };
-            if count == 0 {
+            if run.entries == 0 {
                 access.append(header, write.command);
                 log.append(now, header, None, write.command);
             } else {
@@ -73,9 +83,14 @@ impl Driver {
                 header.id,
                 Waiter::new(client, write.id, write.timeout_ms, now, &limits),
             );
-            count += 1;
+            flow.on_write_appended(replica, write_id, header.id.index);
+            run.add_entry(bytes);
             true
         });
+        if run.entries > 0 {
+            flow.on_run_appended(consensus, run);
+        }
+        let count = run.entries as usize;
         clients.record_requests(client, count);
         count
     }
@@ -86,14 +101,15 @@ impl Driver {
         kind: EntryKind,
         command: Bytes,
     ) -> Result<(), RequestError> {
-        let Driver { consensus, clients, replica, access, .. } = self;
+        let Driver { consensus, clients, replica, access, flow, .. } = self;
         let (kind, payload) = if kind == EntryKind::PERMISSIONS {
             access.admit_permission_change(consensus, clients, replica, waiter.client, &command)?;
             (kind, command)
         } else {
             access.prepare_entry(consensus, clients, replica, waiter.client, command)?
         };
-        consensus.propose(kind, Proposal { waiter: Some(waiter), payload, executed_at: None });
+        let proposal = Proposal { waiter: Some(waiter), payload, executed_at: None };
+        flow.propose(consensus, replica, kind, proposal);
         Ok(())
     }
 

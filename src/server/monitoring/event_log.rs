@@ -37,7 +37,7 @@ use raft_wire::MissingNode;
 use raft_wire::released_text::format_members;
 
 use self::rate_limit::{EventRateLimiter, REPEAT_INTERVAL};
-use crate::driver::NodeEvent;
+use crate::driver::{NodeEvent, Overload};
 use crate::io_trait::ThreadTime;
 
 /// How long a node waits before logging which nodes are missing. Nodes that start together find
@@ -125,6 +125,7 @@ impl EventLogger {
             NodeEvent::Plain(event, detail) => self.log(*event, detail),
             NodeEvent::SlowSync(elapsed) => self.log_slow_sync(now, *elapsed),
             NodeEvent::SlowCommit(elapsed) => self.log_slow_commit(now, *elapsed),
+            NodeEvent::Overload(overload) => self.log_overload(overload),
             NodeEvent::SlowStateMachine { machine, busy_for, method } => {
                 self.log_slow_state_machine(now, machine, *busy_for, method)
             }
@@ -194,6 +195,17 @@ impl EventLogger {
         let Some((target, suppressed)) = route else { return };
         let elapsed = elapsed.as_secs_f64();
         event!(self, SlowCommit, target: target; seconds = elapsed, repeated = suppressed);
+    }
+
+    fn log_overload(&mut self, overload: &Overload) {
+        let (resource, rejected) = (overload.resource.as_str(), overload.rejected_writes);
+        let seconds = overload.duration.as_secs_f64();
+        if overload.has_ended {
+            event!(self, OverloadEnded; resource, seconds, rejected);
+        } else {
+            event!(self, Overloaded; resource, seconds, rejected,
+                reason = overload.resource.diagnosis());
+        }
     }
 
     fn log_slow_disk(&mut self, now: Time, age: Duration) {

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use raft_model::{DecodeError, Hash128, LogId, LogTime};
 
-use super::sessions::{SessionQuery, SessionState, SessionTable};
+use super::command::SessionHeader;
+use super::sessions::{SequenceOutcome, SessionQuery, SessionState, SessionTable};
 use super::settings::Settings;
 use super::users::{Permissions, UserQuery};
 use super::{Context, Error, RawMachine};
@@ -129,6 +130,23 @@ impl CommonState {
     #[must_use]
     pub fn session_owner(&self, name: &[u8]) -> Option<&str> {
         self.sessions.owner(name)
+    }
+
+    /// The entry that executed this command of `user`, and the response that a retry would get.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cached_response(
+        &self,
+        header: &SessionHeader<'_>,
+        user: Option<&str>,
+    ) -> Option<(LogId, &[u8])> {
+        let name = header.id.name;
+        let is_same_session = self.sessions.opened_at(name) == Some(header.id.opened_at)
+            && self.sessions.owner(name).is_none_or(|owner| Some(owner) == user);
+        match self.sessions.outcome(name, header.number) {
+            SequenceOutcome::Done { id, answer } if is_same_session => Some((id, answer)),
+            _ => None,
+        }
     }
 
     /// The last entry that was applied.

@@ -21,7 +21,7 @@ use self::audit::AuditState;
 pub(crate) use self::audit::{RejectionCounts, audit_download, audit_download_chunk, audit_read};
 pub use self::rules::authorize;
 use self::rules::authorize_intent;
-use super::clients::{AuthorizeError, ClientRead, Clients, Denial, RequestError};
+use super::clients::{AuthorizeError, ClientRead, Clients, Denial, RequestError, Requester};
 use super::consensus::{ClientId, HealthProblem, RaftHandle};
 use super::replica::Replica;
 
@@ -144,6 +144,20 @@ impl AccessControl {
             AuthorizeError::Denied(_) if may_be_stale => RequestError::PermissionsChanging,
             AuthorizeError::Denied(denial) => RequestError::Denied(denial),
         })
+    }
+
+    /// The client as the entries of its commands name it. `None` while they name nobody.
+    pub(crate) fn entry_author(
+        &self,
+        clients: &mut Clients,
+        replica: &Replica,
+        client: ClientId,
+    ) -> Option<Arc<Requester>> {
+        let state = replica.common_state();
+        let names_users = state.permissions().is_enabled()
+            && !self.is_bypassed
+            && state.feature_level() >= SESSION_OWNERS_FEATURE_LEVEL;
+        names_users.then(|| clients.requester(client, state.permissions()))
     }
 
     /// Returns the entry kind and payload for an authorized command. While permissions are

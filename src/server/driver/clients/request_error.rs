@@ -119,6 +119,8 @@ pub enum RequestError {
     // Load.
     #[error("the node has too much unfinished work; try again in a moment")]
     Busy,
+    #[error("the leader is overloaded; nothing was written: try again later")]
+    Overloaded,
     #[error("this node has reached its limit of {max} clients; nothing was done")]
     TooManyClients { max: u64 },
     #[error("too many concurrent admin requests")]
@@ -270,6 +272,7 @@ impl RequestError {
             Self::TransferFailed => RejectionCode::TransferFailed,
             Self::MembershipChange(reason) => membership_error_code(*reason),
             Self::Busy
+            | Self::Overloaded
             | Self::TooManyClients { .. }
             | Self::TooManyAdminRequests
             | Self::TooManyScans

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use raft_consensus::Event;
-use raft_model::events::LogEvent;
+use raft_model::events::{LogEvent, OverloadedResource};
 use raft_model::{AuditActor, AuditRecord, Index, LogId, NodeId, SnapshotId};
 use raft_state::machine::checkpoint::CheckpointReport;
 
@@ -18,6 +18,8 @@ pub enum NodeEvent {
     SlowSync(Duration),
     /// A client's write was slow to commit.
     SlowCommit(Duration),
+    /// An overload has begun, goes on, or has ended.
+    Overload(Overload),
     /// Writes were delayed because the executor (the thread that runs Redis and etcd commands) was
     /// busy. `script` is the digest of the Lua script responsible, with the duration of its longest
     /// run.
@@ -64,6 +66,16 @@ pub enum NodeEvent {
     LoadingInPlace(SnapshotId),
     /// Segments were removed. The log now starts after `base`, and occupies `log_bytes` on disk.
     Compacted { segments: usize, base: LogId, log_bytes: u64 },
+}
+
+/// An overload so far.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Overload {
+    pub resource: OverloadedResource,
+    pub duration: Duration,
+    /// The writes that were rejected meanwhile.
+    pub rejected_writes: u64,
+    pub has_ended: bool,
 }
 
 /// A user, role or membership change that a client requested.

@@ -25,7 +25,7 @@ use raft_model::events::{HealthCode, RoleChangeReason};
 use raft_model::{Boot, BootstrapEntry, ClusterId, Epoch, Member, Term, Time};
 use raft_wire::{LeaderHint, StorageKind};
 
-pub use self::event::{AuditedChange, ChangeSubject, DownloadKind, NodeEvent};
+pub use self::event::{AuditedChange, ChangeSubject, DownloadKind, NodeEvent, Overload};
 pub(crate) use self::job::Stopwatch;
 pub use self::job::{Job, JobReport};
 pub(crate) use self::outbox::Outbox;

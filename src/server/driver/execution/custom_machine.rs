@@ -27,9 +27,6 @@ use crate::driver::service::{AppliedRun, CustomMachineService, MachineState};
 const MAX_JOB_ENTRIES: u64 = 1024;
 const MAX_JOB_QUERIES: usize = 256;
 
-/// A leader with a lagging state machine rejects writes while this many entries are unapplied.
-const MAX_UNAPPLIED_ENTRIES: u64 = 4 * MAX_JOB_ENTRIES;
-
 /// How long a leader keeps leadership while its state machine computes a hash, which by default
 /// reads a whole snapshot. The other nodes compute the same hash, so a transfer would only fail the
 /// pending requests.
@@ -233,12 +230,6 @@ impl JobScheduler {
             consensus.transfer_leadership(RoleChangeReason::MachineStalled);
         }
     }
-}
-
-/// Whether a leader whose custom state machine lags must reject writes for now. Nothing else bounds
-/// how far the state machine falls behind.
-pub(crate) fn is_machine_far_behind(consensus: &RaftHandle, replica: &Replica) -> bool {
-    replica.applied_index() + MAX_UNAPPLIED_ENTRIES <= consensus.raft().last_log_id().index
 }
 
 fn custom_machine(replica: &Replica) -> &dyn CustomMachineService {

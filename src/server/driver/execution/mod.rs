@@ -13,9 +13,8 @@
 //!
 //! 1. [`JobScheduler::queue_write`] adds it to `writes`.
 //! 2. [`JobScheduler::start_next_job`] moves it into a job. The job *blocks proposals* while it
-//!    runs: all new writes wait in `deferred_writes`.
-//! 3. [`JobScheduler::on_job_done`] proposes its entry and stores its reply in `replies`. The
-//!    deferred writes are then handled as if they had just arrived.
+//!    runs: all new writes wait in the queue of the `flow` component.
+//! 3. [`JobScheduler::on_job_done`] proposes its entry and stores its reply in `replies`.
 //! 4. When the entry is applied, [`JobScheduler::take_reply`] returns the reply for the client.
 
 mod custom_machine;
@@ -38,7 +37,7 @@ use raft_model::events::HealthCode;
 use raft_model::{Index, LogId, LogTime, Time};
 
 use self::custom_machine::MachineJob;
-pub(crate) use self::custom_machine::{MachineResult, is_machine_far_behind};
+pub(crate) use self::custom_machine::MachineResult;
 use self::pending_replies::PendingReplies;
 pub(crate) use self::reads::to_executor_read;
 use self::slow_jobs::SlowJobDetector;
@@ -49,11 +48,12 @@ use super::clients::{ClientRead, Clients, RequestError};
 use super::consensus::{
     ClientId, DriverOutput, HealthProblem, Job, JobReport, Outbox, RaftHandle, Waiter, earliest,
 };
+use super::flow::FlowControl;
 use super::log::{COMMIT_STALL_TIMEOUT, Log};
 use super::replica::Replica;
 use super::service::{Executor, ExecutorRequest, MemoryBudget, WriteHeadroom};
 
-/// The maximum total size of the queued requests. A single request may exceed it.
+/// The maximum total size of the queued reads. A single read may exceed it.
 const MAX_QUEUED_BYTES: usize = 64 << 20;
 
 /// The memory overhead of a queued request, in addition to its payload.
@@ -67,12 +67,10 @@ pub(crate) struct JobScheduler {
     job_bytes: usize,
     /// The position in the running job of the write that is being executed.
     position_in_job: Arc<AtomicUsize>,
-    /// The writes and reads that are waiting for a job.
+    /// The writes and reads that are waiting for a job. The writes are those of at most one job.
     writes: VecDeque<ClientWrite>,
     reads: VecDeque<ClientRead>,
-    /// Writes of any kind that arrived during a write job and are waiting for it to finish.
-    deferred_writes: VecDeque<ClientWrite>,
-    /// The memory used by the three queues above. It is 0 if and only if they are all empty.
+    /// The memory used by the two queues above. It is 0 if and only if both are empty.
     queued_bytes: usize,
     /// A lower bound on the deadlines of the queued requests. The request that set it may have left
     /// its queue.
@@ -241,7 +239,6 @@ impl JobScheduler {
         let write = self.writes.pop_front()?;
         self.untrack_request(&write.command);
         if self.writes.is_empty() && self.reads.is_empty() {
-            // Writes are popped only between jobs, so there are no deferred writes either.
             self.earliest_deadline = None;
         }
         Some(write)
@@ -308,16 +305,17 @@ impl JobScheduler {
         consensus: &mut RaftHandle,
         clients: &mut Clients,
         replica: &mut Replica,
+        flow: &mut FlowControl,
         report: JobReport,
     ) {
         // This reads `self.running`, so it must come before the job is taken.
-        self.report_slow_job(consensus.outbox(), replica);
+        self.report_slow_job(consensus.outbox(), replica, flow);
         self.clear_suspect(clients, replica);
         self.job_bytes = 0;
         let results = report.downcast();
         match self.running.take().expect("a job is running") {
             RunningJob::Writes(job) => {
-                self.propose_job_results(consensus, clients, replica, job, results)
+                self.propose_job_results(consensus, clients, replica, flow, job, results)
             }
             RunningJob::Read(read) => {
                 self.on_read_job_done(consensus, clients, replica, &read, results)
@@ -330,16 +328,16 @@ impl JobScheduler {
     }
 
     /// Emits an event if the job that just finished delayed writes.
-    fn report_slow_job(&mut self, outbox: &mut Outbox, replica: &Replica) {
+    fn report_slow_job(&mut self, outbox: &mut Outbox, replica: &Replica, flow: &FlowControl) {
         let slowest_script = executor(replica).take_slowest_script();
-        let JobScheduler { running, writes, deferred_writes, slow_jobs, .. } = self;
+        let JobScheduler { running, writes, slow_jobs, .. } = self;
         let first_in_job = match running {
             Some(RunningJob::Writes(job)) => job.writes.first(),
             _ => None,
         };
-        let first_writes =
-            [first_in_job, writes.front(), deferred_writes.front()].into_iter().flatten();
-        let oldest_write_at = first_writes.map(|write| write.waiter.received_at).min();
+        let first_writes = [first_in_job, writes.front()].into_iter().flatten();
+        let arrivals = first_writes.map(|write| write.waiter.received_at);
+        let oldest_write_at = arrivals.chain(flow.next_waiting_since()).min();
         if let Some(event) =
             slow_jobs.finish_store_job(outbox.now(), slowest_script, oldest_write_at)
         {

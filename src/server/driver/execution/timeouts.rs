@@ -1,6 +1,5 @@
 //! Rejects requests that time out while they are waiting for an executor job.
 
-use std::collections::VecDeque;
 use std::mem;
 
 use super::{ClientWrite, JobScheduler};
@@ -24,10 +23,7 @@ impl JobScheduler {
         // Recomputed below from the remaining requests.
         self.earliest_deadline = None;
         self.expire_reads(consensus, clients, replica);
-        let writes = mem::take(&mut self.writes);
-        self.writes = self.expire_writes(consensus, clients, writes);
-        let deferred_writes = mem::take(&mut self.deferred_writes);
-        self.deferred_writes = self.expire_writes(consensus, clients, deferred_writes);
+        self.expire_writes(consensus, clients);
     }
 
     fn expire_reads(&mut self, consensus: &RaftHandle, clients: &mut Clients, replica: &Replica) {
@@ -47,13 +43,8 @@ impl JobScheduler {
         }
     }
 
-    /// Rejects the writes whose deadline has passed, and returns the remaining writes.
-    fn expire_writes(
-        &mut self,
-        consensus: &RaftHandle,
-        clients: &mut Clients,
-        mut writes: VecDeque<ClientWrite>,
-    ) -> VecDeque<ClientWrite> {
+    fn expire_writes(&mut self, consensus: &RaftHandle, clients: &mut Clients) {
+        let mut writes = mem::take(&mut self.writes);
         writes.retain(|ClientWrite { waiter, command }| {
             let is_live = consensus.now() < waiter.deadline;
             if is_live {
@@ -64,6 +55,6 @@ impl JobScheduler {
             }
             is_live
         });
-        writes
+        self.writes = writes;
     }
 }

@@ -2,7 +2,7 @@
 //! the resulting entries. The parent module describes the life cycle of a write.
 //!
 //! A job runs on a clone of the applied state, with all later entries applied on top. Its own
-//! entries must directly follow those, so any write that arrives during a job is *deferred*,
+//! entries must directly follow those, so any write that arrives during a job waits,
 //! whether or not it needs execution.
 
 use std::collections::VecDeque;
@@ -18,6 +18,7 @@ use super::{
 use crate::driver::access::AccessControl;
 use crate::driver::clients::{Clients, RequestError};
 use crate::driver::consensus::{ClientId, Proposal, RaftHandle, Waiter};
+use crate::driver::flow::{FlowControl, Load};
 use crate::driver::log::Log;
 use crate::driver::replica::Replica;
 use crate::driver::service::{ExecutionResult, ExecutorWrites};
@@ -33,40 +34,22 @@ const MAX_UNCOMMITTED_JOBS: usize = 2;
 const MAX_REAPPLY_BYTES: usize = 16 << 10;
 
 impl JobScheduler {
-    /// Defers a write until the running job finishes. The write is validated only then, against the
-    /// log at that time.
-    pub(crate) fn defer_write(
-        &mut self,
-        consensus: &RaftHandle,
-        waiter: Waiter,
-        command: Bytes,
-    ) -> Result<(), RequestError> {
-        self.admit(consensus, &command, waiter.deadline)?;
-        self.deferred_writes.push_back(ClientWrite { waiter, command });
-        Ok(())
+    /// Whether any write is being executed, or is about to be.
+    pub(crate) fn has_writes(&self) -> bool {
+        self.blocks_proposals() || !self.writes.is_empty()
     }
 
-    /// Queues a write for an executor job.
-    pub(crate) fn queue_write(
-        &mut self,
-        consensus: &RaftHandle,
-        waiter: Waiter,
-        command: Bytes,
-    ) -> Result<(), RequestError> {
-        self.admit(consensus, &command, waiter.deadline)?;
+    /// Whether the next job can take another write, if its entries must fit into `room`.
+    pub(crate) fn can_take_write(&self, room: Load) -> bool {
+        let bytes = self.writes.iter().map(|write| write.command.len() as u64).sum();
+        let queued = Load { bytes, entries: self.writes.len() as u64 };
+        self.writes.len() < MAX_JOB_REQUESTS && queued.is_below(room)
+    }
+
+    /// Queues a write for the next job.
+    pub(crate) fn queue_write(&mut self, waiter: Waiter, command: Bytes) {
+        self.track_request(&command, waiter.deadline);
         self.writes.push_back(ClientWrite { waiter, command });
-        Ok(())
-    }
-
-    /// Takes the next write that was deferred during a job.
-    pub(crate) fn pop_deferred_write(&mut self) -> Option<(Waiter, Bytes)> {
-        let ClientWrite { waiter, command } = self.deferred_writes.pop_front()?;
-        self.untrack_request(&command);
-        if self.deferred_writes.is_empty() {
-            // After a burst, the empty queue would retain megabytes of capacity.
-            self.deferred_writes.shrink_to_fit();
-        }
-        Some((waiter, command))
     }
 
     /// Starts a job for the queued writes, if possible. Returns whether any write left the queue.
@@ -137,8 +120,7 @@ impl JobScheduler {
     /// Takes the next writes, stopping before the first one whose client has unread replies.
     fn take_writes_for_job(&mut self, clients: &Clients) -> Vec<ClientWrite> {
         let mut writes = Vec::new();
-        while writes.len() < MAX_JOB_REQUESTS
-            && let Some(next) = self.writes.front()
+        while let Some(next) = self.writes.front()
             && !clients.has_reply_backlog(next.waiter.client)
         {
             writes.extend(self.pop_write());
@@ -178,6 +160,7 @@ impl JobScheduler {
         consensus: &mut RaftHandle,
         clients: &mut Clients,
         replica: &mut Replica,
+        flow: &mut FlowControl,
         job: WriteJob,
         results: Vec<ExecutionResult>,
     ) {
@@ -201,10 +184,9 @@ impl JobScheduler {
                         clients.record_denial(waiter.client, denial);
                     }
                     last_entry.index = last_entry.index.next();
-                    consensus.propose(
-                        kind,
-                        Proposal { waiter: Some(waiter), payload, executed_at: Some(job.log_time) },
-                    );
+                    let proposal =
+                        Proposal { waiter: Some(waiter), payload, executed_at: Some(job.log_time) };
+                    flow.propose(consensus, replica, kind, proposal);
                     // If the core rejected the entry, the next iteration exits the loop.
                     if consensus.raft().last_log_id() != last_entry {
                         continue;

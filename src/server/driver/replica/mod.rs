@@ -39,6 +39,7 @@ use self::lease_renewal::LeaseRenewal;
 use self::pending_reads::PendingReads;
 pub(crate) use self::pending_writes::DecidedWrite;
 use self::pending_writes::PendingWrites;
+pub(crate) use self::writes::{LEADERSHIP_LOST, TIMED_OUT};
 use super::clients::Clients;
 use super::consensus::{NodeEvent, RaftHandle, earliest};
 use super::log::Log;

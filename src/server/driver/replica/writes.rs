@@ -14,6 +14,11 @@ use crate::driver::consensus::{NodeEvent, NodeLimits, Outbox, RaftHandle, Waiter
 /// A write that takes this long to commit is reported.
 const SLOW_COMMIT_THRESHOLD: Duration = Duration::from_millis(250);
 
+/// Why the outcome of a write is unknown.
+pub(crate) const TIMED_OUT: &str = "timed out; the write may still be committed";
+pub(crate) const LEADERSHIP_LOST: &str =
+    "the node lost leadership before the write was committed; the write may or may not be applied";
+
 impl Replica {
     /// Validates a client's command. Returns its entry kind and the feature level that it requires.
     pub(crate) fn classify_command(
@@ -82,7 +87,7 @@ impl Replica {
 
     pub(crate) fn expire_writes(&mut self, consensus: &RaftHandle, clients: &mut Clients) {
         for waiter in self.writes.take_expired(consensus.now()) {
-            clients.reply_unknown_outcome(waiter, "timed out; the write may still be committed");
+            clients.reply_unknown_outcome(waiter, TIMED_OUT);
         }
     }
 
@@ -92,9 +97,7 @@ impl Replica {
         while let Some(waiter) =
             self.writes.pop_undecided(self.commit_index(), consensus.leader_term())
         {
-            let message = "the node lost leadership before the write was committed; the write may \
-                           or may not be applied";
-            clients.reply_unknown_outcome(waiter, message);
+            clients.reply_unknown_outcome(waiter, LEADERSHIP_LOST);
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::fmt::Write;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use raft_model::events::OverloadedResource;
 use raft_ops::metrics::{
     ARCHIVE_AGE, CERTIFICATE_EXPIRY, HEALTH_PROBLEM, Histogram, Labels, Metric, MetricValue,
     NODE_METRICS, NodeObservation, Sample, UP, VERSION_INFO, problem_samples,
@@ -34,6 +35,14 @@ const MAX_MEMORY: Metric = Metric::new(
 pub(super) const FAILED_WRITES: Metric = Metric::new(
     "raft_failed_writes_total",
     "Writes that timed out, or whose leader was lost before they were committed.",
+);
+const SHED_WRITES: Metric = Metric::new(
+    "raft_shed_writes_total",
+    "Writes that were rejected without effect, because too many others were waiting.",
+);
+const OVERLOADED: Metric = Metric::new(
+    "raft_overloaded",
+    "1 while this leader gets more writes than the resource can take.",
 );
 const DENIED_REQUESTS: Metric = Metric::new(
     "raft_denied_requests_total",
@@ -231,11 +240,19 @@ fn unix_timestamp(time: SystemTime) -> MetricValue {
 
 /// Appends the driver's counters and histograms.
 fn write_driver_metrics(page: &mut String, metrics: &Metrics, labels: &Labels) {
-    for (metric, count) in
-        [(LEADER_CHANGES, metrics.leader_changes), (FAILED_WRITES, metrics.failed_writes)]
-    {
+    for (metric, count) in [
+        (LEADER_CHANGES, metrics.leader_changes),
+        (FAILED_WRITES, metrics.failed_writes),
+        (SHED_WRITES, metrics.shed_writes),
+    ] {
         write_metric(page, metric, [metric.sample(labels.clone(), MetricValue::Integer(count))]);
     }
+    let overloaded = |resource: &OverloadedResource| {
+        let is_overloaded = metrics.overloaded_resource == Some(*resource);
+        OVERLOADED
+            .sample(labels.with("resource", resource), MetricValue::Integer(is_overloaded.into()))
+    };
+    write_metric(page, OVERLOADED, OverloadedResource::ALL.iter().map(overloaded));
     let at_node = &metrics.local_rejections;
     // The gate is `raft-gate`, the Redis and etcd proxy.
     let at_gate = &metrics.gate_rejections;

@@ -1,0 +1,321 @@
+//! Flow control for writes, which keeps an overloaded leader's throughput up and its latency down.
+//!
+//! An entry can't be withdrawn from the log, and everything behind it waits. So only a short
+//! [`window`] of writes is in the log at a time. The others wait in a fair [`queue`] before the log,
+//! where they can still be *shed*: rejected without effect. A write is shed if the queue is full, or
+//! if it could no longer be applied by its deadline.
+
+mod overload;
+mod queue;
+mod retries;
+mod window;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use raft_model::events::OverloadedResource;
+use raft_model::{BatchBuilder, EntryKind, Index, LogId, Time};
+use raft_state::machine::users::UserCommand;
+
+use self::overload::OverloadMonitor;
+use self::queue::FairQueue;
+pub(crate) use self::queue::{Lane, WaitingWrite};
+pub(crate) use self::retries::WriteId;
+use self::retries::{JoinedRetries, NumberedWrites};
+pub(crate) use self::window::Load;
+use self::window::{LogProgress, QUEUEING_DELAY, Window};
+use super::clients::{Clients, RequestError};
+use super::consensus::{ClientId, HealthProblem, Proposal, RaftHandle, Waiter, earliest};
+use super::replica::{LEADERSHIP_LOST, Replica, TIMED_OUT};
+
+/// The node stops reading from a client whose waiting writes take this much memory.
+const MAX_CLIENT_BYTES: usize = 8 << 20;
+
+/// The minimum time between two searches of the whole queue for expired writes.
+const EXPIRY_INTERVAL: Duration = Duration::from_millis(10);
+
+/// How long after a write was shed the writes that follow it may still be on their way.
+const SHEDDING_PERIOD: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(crate) struct FlowControl {
+    window: Window,
+    queue: FairQueue,
+    /// A lower bound on the times at which the waiting writes expire.
+    earliest_expiry: Option<Time>,
+    next_search_at: Time,
+    /// The clients that have lost a direct write to shedding. Their next writes are shed too, so
+    /// that none overtakes the retry. That ends when a client repeats a request id, or at the time.
+    shedding: BTreeMap<ClientId, Shedding>,
+    numbered_writes: NumberedWrites,
+    retries: JoinedRetries,
+    monitor: OverloadMonitor,
+}
+
+#[derive(Debug)]
+struct Shedding {
+    last_request_id: u64,
+    until: Time,
+}
+
+impl FlowControl {
+    pub(crate) fn new(replica: &Replica) -> FlowControl {
+        FlowControl {
+            window: Window::new(replica.has_custom_machine()),
+            queue: FairQueue::default(),
+            earliest_expiry: None,
+            next_search_at: Time::ZERO,
+            shedding: BTreeMap::new(),
+            numbered_writes: NumberedWrites::default(),
+            retries: JoinedRetries::default(),
+            monitor: OverloadMonitor::default(),
+        }
+    }
+
+    pub(crate) fn deadline(&self, now: Time) -> Option<Time> {
+        earliest([self.expiry_deadline(now), self.retries.deadline()])
+    }
+
+    /// Forgets the entries of the term in which this node was the leader.
+    pub(crate) fn on_leadership_changed(
+        &mut self,
+        consensus: &mut RaftHandle,
+        clients: &mut Clients,
+    ) {
+        self.window.clear();
+        self.shedding.clear();
+        self.numbered_writes = NumberedWrites::default();
+        self.monitor.end(consensus);
+        for waiter in self.retries.take_if(|_| true) {
+            clients.reply_unknown_outcome(waiter, LEADERSHIP_LOST);
+        }
+    }
+
+    pub(crate) fn health_problem(&self) -> Option<HealthProblem> {
+        self.monitor.health_problem()
+    }
+
+    pub(crate) fn overloaded_resource(&self) -> Option<OverloadedResource> {
+        self.monitor.overloaded_resource()
+    }
+
+    pub(crate) const fn shed_write_count(&self) -> u64 {
+        self.monitor.rejected_writes
+    }
+
+    pub(crate) const fn waiting_write_count(&self) -> usize {
+        self.queue.len()
+    }
+}
+
+/// The writes in the log.
+impl FlowControl {
+    /// How much more the log takes.
+    #[inline]
+    pub(crate) fn room(&self) -> Load {
+        self.window.room()
+    }
+
+    /// Proposes a client's write.
+    pub(crate) fn propose(
+        &mut self,
+        consensus: &mut RaftHandle,
+        replica: &Replica,
+        kind: EntryKind,
+        proposal: Proposal,
+    ) {
+        let (payload, index) = (&proposal.payload, consensus.raft().last_log_id().index.next());
+        let bytes = BatchBuilder::entry_bytes(payload) as u64;
+        if consensus.raft().proposal_error(bytes).is_none() {
+            let write = match kind {
+                EntryKind::COMMAND => WriteId::of(None, payload),
+                EntryKind::USER_COMMAND => UserCommand::decode(payload)
+                    .ok()
+                    .and_then(|sender| WriteId::of(Some(sender.user), sender.command)),
+                _ => None,
+            };
+            self.on_write_appended(replica, write, index);
+            let now = consensus.now();
+            let received_at = proposal.waiter.map_or(now, |waiter| waiter.received_at);
+            self.window.on_appended(now, index, Load { bytes, entries: 1 }, received_at);
+        }
+        consensus.propose(kind, proposal);
+    }
+
+    /// Records the index of a write, for its retries.
+    #[inline(always)]
+    pub(crate) fn on_write_appended(
+        &mut self,
+        replica: &Replica,
+        write: Option<WriteId<'_>>,
+        index: Index,
+    ) {
+        if let Some(write) = write {
+            self.numbered_writes.insert(write, index, replica.applied_index());
+        }
+    }
+
+    /// Records that the log ends with a run of writes that have just arrived.
+    pub(crate) fn on_run_appended(&mut self, consensus: &RaftHandle, size: Load) {
+        let (now, last_index) = (consensus.now(), consensus.raft().last_log_id().index);
+        self.window.on_appended(now, last_index, size, now);
+    }
+
+    /// Takes note of the entries that have become durable, committed or applied.
+    pub(crate) fn observe_log(&mut self, consensus: &mut RaftHandle, replica: &Replica) {
+        let progress = LogProgress {
+            durable: consensus.raft().durable_index(),
+            committed: consensus.raft().commit_index(),
+            applied: replica.applied_index(),
+        };
+        if let Some(group) = self.window.on_progress(consensus.now(), progress) {
+            self.monitor.on_applied(consensus, &group);
+        }
+    }
+
+    /// The unapplied entry in which this leader has appended an earlier attempt of the write.
+    #[inline]
+    pub(crate) fn find_earlier_attempt(
+        &mut self,
+        replica: &Replica,
+        write: WriteId<'_>,
+    ) -> Option<Index> {
+        self.numbered_writes.find(write, replica.applied_index())
+    }
+
+    /// Gives a retry the outcome of `entry`.
+    pub(crate) fn join(&mut self, entry: LogId, waiter: Waiter) {
+        self.retries.push(entry, waiter);
+    }
+
+    /// Takes the retries that have joined an entry.
+    #[inline(always)]
+    pub(crate) fn take_retries(&mut self, entry: LogId) -> Option<Vec<Waiter>> {
+        self.retries.take(entry)
+    }
+}
+
+/// The writes before the log.
+impl FlowControl {
+    /// Whether a new write would pass no waiting write, and none that is to be retried.
+    #[inline]
+    pub(crate) fn may_bypass_queue(&self, client: ClientId, lane: Lane) -> bool {
+        !self.queue.has_writes(lane) && !self.shedding.contains_key(&client)
+    }
+
+    pub(crate) fn can_accept_requests(&self, client: ClientId) -> bool {
+        [Lane::Direct, Lane::Executor]
+            .into_iter()
+            .all(|lane| self.queue.flow_bytes(client, lane) < MAX_CLIENT_BYTES)
+    }
+
+    pub(crate) fn enqueue(&mut self, lane: Lane, write: WaitingWrite) -> Result<(), RequestError> {
+        let (waiter, expires_at) = (write.waiter, write.expires_at());
+        if self.follows_shed_write(&waiter) || !self.queue.push(lane, write) {
+            self.record_shed(waiter.received_at, lane, &waiter);
+            return Err(RequestError::Overloaded);
+        }
+        self.earliest_expiry = earliest([self.earliest_expiry, Some(expires_at)]);
+        Ok(())
+    }
+
+    fn follows_shed_write(&mut self, waiter: &Waiter) -> bool {
+        let Some(shedding) = self.shedding.get(&waiter.client) else { return false };
+        let follows =
+            waiter.request_id > shedding.last_request_id && waiter.received_at < shedding.until;
+        if !follows {
+            self.shedding.remove(&waiter.client);
+        }
+        follows
+    }
+
+    fn record_shed(&mut self, now: Time, lane: Lane, waiter: &Waiter) {
+        self.monitor.rejected_writes += 1;
+        // Only gates send writes for the executor, and they expect no order among them.
+        if lane == Lane::Direct {
+            let new = Shedding { last_request_id: 0, until: now + SHEDDING_PERIOD };
+            self.shedding.entry(waiter.client).or_insert(new).last_request_id = waiter.request_id;
+        }
+    }
+
+    /// When the write arrived whose turn is next.
+    pub(crate) fn next_waiting_since(&self) -> Option<Time> {
+        let (_, write) = self.queue.peek(&[Lane::Direct, Lane::Executor])?;
+        Some(write.waiter.received_at)
+    }
+
+    /// Takes the write whose turn it is in these lanes, if `is_ready` accepts it.
+    pub(crate) fn dequeue(
+        &mut self,
+        lanes: &[Lane],
+        is_ready: impl Fn(&[u8]) -> bool,
+    ) -> Option<WaitingWrite> {
+        let (lane, write) = self.queue.peek(lanes).filter(|(_, write)| is_ready(&write.command))?;
+        self.queue.pop(write.waiter.client, lane)
+    }
+
+    /// Drops the writes of a client that has probably left because they took too long. A client
+    /// that has just sent its writes may have left because it needs no responses.
+    pub(crate) fn on_client_disconnected(&mut self, now: Time, client: ClientId) {
+        self.shedding.remove(&client);
+        for lane in [Lane::Direct, Lane::Executor] {
+            self.queue.take_from((client, lane), |write| {
+                now.since(write.waiter.received_at) >= QUEUEING_DELAY
+            });
+        }
+    }
+
+    /// The time that a write needs after it has left the queue, with a margin.
+    fn time_needed(&self, now: Time) -> Duration {
+        2 * self.window.expected_latency(now)
+    }
+
+    fn expiry_deadline(&self, now: Time) -> Option<Time> {
+        let remaining = self.earliest_expiry?.since(now).saturating_sub(self.time_needed(now));
+        Some(self.next_search_at.max(now + remaining))
+    }
+
+    /// Fails the requests that have run out of time. `is_executor_busy` means that the executor has
+    /// writes, and so decides the wording.
+    pub(crate) fn tick(
+        &mut self,
+        consensus: &mut RaftHandle,
+        clients: &mut Clients,
+        is_executor_busy: bool,
+    ) {
+        let now = consensus.now();
+        if self.retries.deadline().is_some_and(|deadline| deadline <= now) {
+            for waiter in self.retries.take_if(|waiter| waiter.deadline <= now) {
+                clients.reply_unknown_outcome(waiter, TIMED_OUT);
+            }
+        }
+        if self.queue.len() == 0 {
+            self.earliest_expiry = None;
+            if self.window.is_empty() && !is_executor_busy {
+                self.monitor.relax(consensus, now);
+            }
+        } else if self.expiry_deadline(now).is_some_and(|deadline| deadline <= now) {
+            let error = if is_executor_busy {
+                RequestError::WriteNotExecuted
+            } else {
+                RequestError::Overloaded
+            };
+            self.shed_expired(now, clients, &error);
+        }
+    }
+
+    fn shed_expired(&mut self, now: Time, clients: &mut Clients, error: &RequestError) {
+        let applied_at = now + self.time_needed(now);
+        for (client, lane) in self.queue.flow_ids() {
+            let is_expired = |write: &WaitingWrite| write.expires_at() <= applied_at;
+            for WaitingWrite { waiter, .. } in self.queue.take_from((client, lane), is_expired) {
+                if clients.is_connected(client) {
+                    self.record_shed(now, lane, &waiter);
+                    clients.reject(client, waiter.request_id, error);
+                }
+            }
+        }
+        self.earliest_expiry = self.queue.writes().map(WaitingWrite::expires_at).min();
+        self.next_search_at = now + EXPIRY_INTERVAL;
+    }
+}

@@ -1,0 +1,238 @@
+//! The *window*: how much of the clients' writes may be in the log without being applied.
+//!
+//! The window holds what the cluster completes within a *target latency*, whichever resource is
+//! slowest. It learns that from the writes themselves: if a load took twice the target latency to
+//! drain, half of it is right. Bytes stand for the link and the disk, and entries for the state
+//! machine.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use raft_model::{Index, Time};
+
+/// How long a write may wait in the log behind other writes.
+pub(super) const QUEUEING_DELAY: Duration = Duration::from_millis(100);
+
+const INITIAL_BYTES: u64 = 256 << 10;
+const MIN_BYTES: u64 = 16 << 10;
+
+/// The store applies this many entries within a millisecond or so. The cost of a custom state
+/// machine's entries is unknown until it has applied some.
+const MIN_STORE_ENTRIES: u64 = 1024;
+const MIN_CUSTOM_MACHINE_ENTRIES: u64 = 1;
+
+/// A group ends at this fraction of the window, so that the window opens gradually.
+const GROUPS_PER_WINDOW: u64 = 8;
+
+/// The latency of a lone write is measured again after this many target latencies. The measurement
+/// leaves the log idle for less than one.
+const PROBE_PERIOD: u32 = 20;
+
+/// An amount of writes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Load {
+    pub(crate) bytes: u64,
+    pub(crate) entries: u64,
+}
+
+impl Load {
+    pub(crate) const fn add_entry(&mut self, bytes: u64) {
+        self.bytes += bytes;
+        self.entries += 1;
+    }
+
+    /// Whether another write may follow this load. The last write may exceed `limit`, so that
+    /// one of any size is admitted.
+    pub(crate) const fn is_below(self, limit: Load) -> bool {
+        self.bytes < limit.bytes && self.entries < limit.entries
+    }
+
+    fn map(self, change: impl Fn(u64) -> u64) -> Load {
+        Load { bytes: change(self.bytes), entries: change(self.entries) }
+    }
+
+    fn combine(self, other: Load, operation: fn(u64, u64) -> u64) -> Load {
+        Load {
+            bytes: operation(self.bytes, other.bytes),
+            entries: operation(self.entries, other.entries),
+        }
+    }
+}
+
+/// How far the leader's log has come.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) struct LogProgress {
+    pub(super) durable: Index,
+    pub(super) committed: Index,
+    pub(super) applied: Index,
+}
+
+/// Writes that were appended at the same time.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct WriteGroup {
+    last_index: Index,
+    size: Load,
+    /// The unapplied load up to the group's last write, when that was appended.
+    backlog: Load,
+    /// When the oldest write arrived.
+    pub(super) received_at: Time,
+    pub(super) appended_at: Time,
+    pub(super) durable_at: Option<Time>,
+    pub(super) committed_at: Option<Time>,
+}
+
+#[derive(Debug)]
+pub(super) struct Window {
+    limit: Load,
+    min_limit: Load,
+    in_flight: Load,
+    groups: VecDeque<WriteGroup>,
+    progress: LogProgress,
+    /// The latency of a write that has the log to itself.
+    lone_latency: Duration,
+    /// When `lone_latency` was last measured.
+    lone_at: Option<Time>,
+    /// Whether the log must drain, and then take one write, to measure `lone_latency`. Under
+    /// sustained load, no write would be alone otherwise.
+    is_probing: bool,
+    latest_latency: Duration,
+}
+
+impl Window {
+    pub(super) fn new(has_custom_machine: bool) -> Window {
+        let entries =
+            if has_custom_machine { MIN_CUSTOM_MACHINE_ENTRIES } else { MIN_STORE_ENTRIES };
+        Window {
+            limit: Load { bytes: INITIAL_BYTES, entries },
+            min_limit: Load { bytes: MIN_BYTES, entries },
+            in_flight: Load::default(),
+            groups: VecDeque::new(),
+            progress: LogProgress::default(),
+            lone_latency: Duration::ZERO,
+            lone_at: None,
+            is_probing: false,
+            latest_latency: Duration::ZERO,
+        }
+    }
+
+    /// Forgets the writes in the log, because the node's term as leader has ended.
+    pub(super) fn clear(&mut self) {
+        self.groups.clear();
+        self.in_flight = Load::default();
+        self.is_probing = false;
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.groups.is_empty()
+    }
+
+    /// The part of the window that is unused.
+    #[inline]
+    pub(super) fn room(&self) -> Load {
+        let limit = if self.is_probing { Load { bytes: 1, entries: 1 } } else { self.limit };
+        limit.combine(self.in_flight, u64::saturating_sub)
+    }
+
+    /// A write that arrives during a sync waits for two, so only a target above twice the lone
+    /// latency keeps a slow disk or a distant follower busy.
+    fn target_latency(&self) -> Duration {
+        QUEUEING_DELAY + 2 * self.lone_latency
+    }
+
+    /// How long a write that is appended now will probably take.
+    pub(super) fn expected_latency(&self, now: Time) -> Duration {
+        let oldest_age = self.groups.front().map(|group| now.since(group.appended_at));
+        self.latest_latency.max(oldest_age.unwrap_or_default()).min(self.target_latency())
+    }
+
+    /// Records that writes were appended, up to `last_index`.
+    pub(super) fn on_appended(
+        &mut self,
+        now: Time,
+        last_index: Index,
+        size: Load,
+        received_at: Time,
+    ) {
+        self.in_flight = self.in_flight.combine(size, u64::saturating_add);
+        let backlog = self.in_flight;
+        let max_size = self.limit.map(|amount| amount / GROUPS_PER_WINDOW);
+        match self.groups.back_mut() {
+            Some(group)
+                if group.appended_at == now
+                    && group.committed_at.or(group.durable_at).is_none()
+                    && group.size.is_below(max_size) =>
+            {
+                group.size = group.size.combine(size, u64::saturating_add);
+                group.received_at = group.received_at.min(received_at);
+                (group.last_index, group.backlog) = (last_index, backlog);
+            }
+            _ => self.groups.push_back(WriteGroup {
+                last_index,
+                size,
+                backlog,
+                received_at,
+                appended_at: now,
+                durable_at: None,
+                committed_at: None,
+            }),
+        }
+    }
+
+    /// Opens and resizes the window. If writes were applied, returns the last group of them, with
+    /// the arrival time of the oldest.
+    pub(super) fn on_progress(&mut self, now: Time, progress: LogProgress) -> Option<WriteGroup> {
+        let previous = std::mem::replace(&mut self.progress, progress);
+        self.groups_between(previous.durable, progress.durable)
+            .for_each(|group| group.durable_at = Some(now));
+        self.groups_between(previous.committed, progress.committed)
+            .for_each(|group| group.committed_at = Some(now));
+        let was_full = !self.in_flight.is_below(self.limit);
+        let mut completed: Option<WriteGroup> = None;
+        while let Some(mut group) =
+            self.groups.front().copied().filter(|group| group.last_index <= progress.applied)
+        {
+            self.groups.pop_front();
+            self.in_flight = self.in_flight.combine(group.size, u64::saturating_sub);
+            self.record_latency(now, &group);
+            if let Some(earlier) = completed {
+                group.received_at = group.received_at.min(earlier.received_at);
+            }
+            completed = Some(group);
+        }
+        self.resize(completed?.backlog);
+        let probe_period = self.target_latency() * PROBE_PERIOD;
+        self.is_probing |= was_full && self.lone_at.is_none_or(|at| now.since(at) > probe_period);
+        completed
+    }
+
+    fn groups_between(
+        &mut self,
+        after: Index,
+        last: Index,
+    ) -> impl Iterator<Item = &mut WriteGroup> {
+        let start = self.groups.partition_point(|group| group.last_index <= after);
+        self.groups.range_mut(start..).take_while(move |group| group.last_index <= last)
+    }
+
+    fn record_latency(&mut self, now: Time, group: &WriteGroup) {
+        self.latest_latency = now.since(group.appended_at);
+        if group.backlog.entries == 1 {
+            (self.lone_latency, self.lone_at) = (self.latest_latency, Some(now));
+            self.is_probing = false;
+        }
+        // A lone write may have met one slow sync, which any faster write reveals.
+        self.lone_latency = self.lone_latency.min(self.latest_latency);
+    }
+
+    /// Adapts the limit, now that `backlog` has drained within the latest latency.
+    fn resize(&mut self, backlog: Load) {
+        let target = self.target_latency();
+        // At most twice the backlog, because a short burst may pass a link faster than a long one.
+        let latency = self.latest_latency.max(target / 2);
+        let fitting = backlog
+            .map(|amount| (u128::from(amount) * target.as_nanos() / latency.as_nanos()) as u64);
+        // A backlog that drained in time says nothing against a larger window.
+        let floor = if latency <= target { self.limit } else { self.min_limit };
+        self.limit = fitting.combine(floor, u64::max);
+    }
+}
