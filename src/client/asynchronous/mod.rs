@@ -467,8 +467,9 @@ impl AsyncClient {
         &self,
         make_request: impl FnOnce(Option<SessionHeader<'_>>) -> Result<ClientRequest, ClientError>,
         seq: &mut Option<SequenceGuard>,
+        timeout: Duration,
     ) -> Result<ReplyBody, ClientError> {
-        let deadline = self.deadline();
+        let deadline = self.0.clock.now() + timeout;
         *seq = self.with_deadline(deadline, self.acquire_seq()).await?;
         let request = make_request(seq.as_ref().map(SequenceGuard::session_header))?;
         self.execute_with_deadline(request, deadline).await

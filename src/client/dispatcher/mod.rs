@@ -47,6 +47,10 @@ use super::{
     UnknownOutcomeReason,
 };
 
+/// Further writes are *held back* while this much is in flight. On a slow link they would time out
+/// in the socket, with an unknown outcome.
+const MAX_IN_FLIGHT_BYTES: usize = 4 << 20;
+
 /// Executes requests over sockets of type `S`. Each request has a tag of type `T`, which is
 /// returned with its outcome.
 ///
@@ -86,6 +90,10 @@ pub struct Dispatcher<S, T> {
     /// The number of requests that await a reply. In the `Sending` state, they are a prefix of
     /// `requests`.
     pub(super) in_flight_count: usize,
+    /// The total length of the commands and queries that await a reply.
+    in_flight_bytes: usize,
+    /// The id of the latest request that has been held back.
+    last_held_back_id: u64,
     /// The total length of the commands and queries in `requests`.
     pub(super) pending_bytes: usize,
     /// The id of the latest request. Ids start at 1.
@@ -175,6 +183,8 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             retry_target: None,
             requests: VecDeque::new(),
             in_flight_count: 0,
+            in_flight_bytes: 0,
+            last_held_back_id: 0,
             pending_bytes: 0,
             last_request_id: 0,
             last_reply: LastReplyTime::At(Time::ZERO),
@@ -321,7 +331,10 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         // Loop while there are unsent requests.
         while self.in_flight_count < self.requests.len() {
             match self.state {
-                DispatchState::Sending if self.is_connection_usable() => self.write_queued(now),
+                DispatchState::Sending if self.is_connection_usable() => {
+                    self.write_queued(now);
+                    break;
+                }
                 DispatchState::Sending => self.state = DispatchState::Searching,
                 DispatchState::Searching if self.in_flight_count == 0 => {
                     return self.select_node(now);
@@ -475,7 +488,8 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         self.adopt_known_leader();
         // Use the request with the latest deadline. After a long outage the oldest request is
         // always about to time out, and would never leave enough time for a handshake.
-        let latest_request = self.requests.iter().max_by_key(|request| request.tracker.deadline)?;
+        let latest_request =
+            self.requests.iter().max_by_key(|request| request.tracker.send_deadline())?;
         match latest_request.tracker.next_action(self.retry_target.take(), &mut self.finder, now) {
             Some(CallAction::Connect { endpoint, until }) => {
                 let is_same_node = endpoint.address == self.endpoint.address;
@@ -503,6 +517,9 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     /// buffer.
     fn write_queued(&mut self, now: Time) {
         while let Some(request) = self.requests.get_mut(self.in_flight_count) {
+            if self.in_flight_bytes >= MAX_IN_FLIGHT_BYTES && request.tracker.may_be_held_back() {
+                return self.hold_back_queued();
+            }
             // `None` means that the request's deadline has passed.
             let Some(attempt_timeout) = request.tracker.on_connected(now) else {
                 self.give_up(self.in_flight_count);
@@ -516,7 +533,13 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
                 // name limits this to once per connection.
                 self.options.check_name(&take(&mut node.cluster_name));
             }
-            request.tracker.write_request(&mut connection.channel, request.id, attempt_timeout);
+            let node_timeout = request.tracker.node_timeout(now, attempt_timeout);
+            request.tracker.request.write_request(
+                &mut connection.channel,
+                request.id,
+                node_timeout,
+            );
+            self.in_flight_bytes += request.tracker.request.payload_len();
             request.attempt = Some(InFlightAttempt { sent_at: now, attempt_timeout });
             self.in_flight_count += 1;
             self.schedule_timeout(now + attempt_timeout);
@@ -529,6 +552,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         self.requests[index].attempt = None;
         self.requests[index].partial_response = Vec::new();
         self.in_flight_count -= 1;
+        self.in_flight_bytes -= self.requests[index].tracker.request.payload_len();
         if self.is_draining || matches!(decision, AttemptDecision::Retry(_)) {
             self.state = DispatchState::Searching;
         }

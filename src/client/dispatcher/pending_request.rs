@@ -50,7 +50,7 @@ impl<T> PendingRequest<T> {
 
     /// When the in-flight attempt times out, or the request's deadline if there is no such attempt.
     pub(super) fn timeout_at(&self, last_reply_at: Time) -> Time {
-        let Some(attempt) = self.attempt else { return self.tracker.deadline };
+        let Some(attempt) = self.attempt else { return self.tracker.send_deadline() };
         // Replies to other requests show that the node is responsive, but the hard deadline still
         // applies.
         let idle_since = attempt.sent_at.max(last_reply_at);

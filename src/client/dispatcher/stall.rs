@@ -25,6 +25,10 @@ use crate::{ConnectError, Connection, HandshakeOptions};
 /// pinged.
 const PING_DELAY: Duration = Duration::from_millis(50);
 
+/// The corresponding time for a write, which an overloaded leader may keep waiting. It is half of
+/// the shortest attempt timeout.
+const WRITE_PING_DELAY: Duration = Duration::from_millis(500);
+
 /// The time without a response after which the other nodes are probed for a new leader.
 const PROBE_DELAY: Duration = Duration::from_millis(100);
 
@@ -126,8 +130,8 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         else {
             return;
         };
-        self.ping_if_needed();
         let elapsed = now.since(started_at);
+        self.ping_if_needed(elapsed);
         if elapsed < PROBE_DELAY {
             self.stall_detector.stall =
                 Some(Stall { started_at, next_check_at: started_at + PROBE_DELAY });
@@ -208,9 +212,11 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     /// Pings the node if it may be processing a long-running request. Without a pong to show that
     /// the node is alive, such a request would be considered lost, and restarted until its
     /// deadline.
-    fn ping_if_needed(&mut self) {
-        let may_run_long = |request: &PendingRequest<T>| {
-            request.is_in_flight() && request.tracker.request.may_run_long()
+    fn ping_if_needed(&mut self, stalled_for: Duration) {
+        let may_run_long = |pending: &PendingRequest<T>| {
+            let request = &pending.tracker.request;
+            let is_waiting_write = request.is_write() && stalled_for >= WRITE_PING_DELAY;
+            pending.is_in_flight() && (request.may_run_long() || is_waiting_write)
         };
         let Some(connection) = &mut self.connection else { return };
         if !self.stall_detector.is_ping_pending && self.requests.iter().any(may_run_long) {

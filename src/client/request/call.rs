@@ -166,7 +166,7 @@ impl Call {
         let CallState::AwaitingReply { timeout, .. } = self.state else {
             panic!("nothing to send in call state {:?}", self.state);
         };
-        self.tracker.write_request(channel, id, timeout);
+        self.tracker.request.write_request(channel, id, timeout);
     }
 
     /// Decides whether to try the next node, back off, or give up.

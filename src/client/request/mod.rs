@@ -251,6 +251,11 @@ impl ClientRequest {
             || matches!(self.payload_tag(), Some(&(custom::CUSTOM_TAG | custom::TERM_FENCE_TAG)))
     }
 
+    /// Whether the request is a command for the log.
+    pub(super) const fn is_write(&self) -> bool {
+        matches!(self.0, RequestKind::Write { .. })
+    }
+
     /// The first byte of the encoded command or query, which identifies its kind.
     fn payload_tag(&self) -> Option<&u8> {
         match (&self.0, self.body()) {

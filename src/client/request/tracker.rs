@@ -18,8 +18,7 @@ use crate::connection::{ConnectError, ConnectionLostError};
 use crate::routing::leader_finder::{FinderStep, LeaderFinder};
 use crate::session::reopen::SessionDependency;
 use crate::{
-    Attempt, AttemptResult, Channel, ClientError, Endpoint, Options, RejectionReason,
-    UnknownOutcomeReason,
+    Attempt, AttemptResult, ClientError, Endpoint, Options, RejectionReason, UnknownOutcomeReason,
 };
 
 /// The connect timeout that applies while there are other nodes to try.
@@ -28,8 +27,15 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The minimum time that a node gets to respond when failover is possible.
 const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// A write that had to wait for an overloaded node is sent only while this fraction of its timeout
+/// remains. With less, its outcome would probably be unknown, whereas an unsent write has no effect.
+const MIN_REMAINING_DIVISOR: u32 = 3;
+
 /// How long after its deadline a Redis or etcd request may still be executed and get a response.
 const EXECUTION_GRACE_PERIOD: Duration = Duration::from_secs(60);
+
+const HELD_BACK: &str =
+    "the leader hasn't kept up with this client's earlier writes; nothing was written";
 
 /// A request, with the results of its attempts so far.
 #[derive(Debug)]
@@ -141,6 +147,34 @@ impl RequestTracker {
         self.deadline = self.deadline + CONNECT_TIMEOUT;
     }
 
+    /// The time until which the request may be sent.
+    pub(crate) fn send_deadline(&self) -> Time {
+        // After an attempt with an unknown outcome, only another one can improve the result.
+        if self.last_overload.is_some() && self.request.is_write() && self.unknown_reason.is_none()
+        {
+            let reserve = self.timeout / MIN_REMAINING_DIVISOR;
+            return Time::ZERO + self.deadline.since(Time::ZERO + reserve);
+        }
+        self.deadline
+    }
+
+    /// Whether the request waits in the client while the node has much unanswered data. A pipeline
+    /// limits its data itself.
+    pub(crate) fn may_be_held_back(&self) -> bool {
+        self.request.is_write() && !self.is_pipelined
+    }
+
+    /// Records that the request has to wait for earlier requests to `endpoint`. That counts as a
+    /// rejection by a busy node.
+    pub(crate) fn on_held_back(&mut self, endpoint: &Endpoint) {
+        if !self.may_be_held_back() {
+            return;
+        }
+        let (code, text) = (RejectionCode::Busy, HELD_BACK.to_owned());
+        self.last_rejection = Some((code, text.clone()));
+        self.last_overload = Some((endpoint.clone(), RejectionReason::Node { code, text }));
+    }
+
     /// Decides whether to connect or to back off before the next attempt. Returns `None` to give
     /// up.
     pub(crate) fn next_action(
@@ -149,7 +183,7 @@ impl RequestTracker {
         finder: &mut LeaderFinder,
         now: Time,
     ) -> Option<CallAction> {
-        let remaining = self.deadline.since(now);
+        let remaining = self.send_deadline().since(now);
         let back_off = |pause| {
             (self.retries_until_deadline && pause < remaining)
                 .then(|| CallAction::Pause { until: now + pause })
@@ -222,7 +256,10 @@ impl RequestTracker {
     pub(crate) fn on_connected(&mut self, now: Time) -> Option<Duration> {
         self.has_connected = true;
         self.is_long_running = false;
-        let remaining = Some(self.deadline.since(now)).filter(|remaining| !remaining.is_zero())?;
+        if now >= self.send_deadline() {
+            return None;
+        }
+        let remaining = self.deadline.since(now);
         Some(if self.can_fail_over() {
             remaining.min(attempt_timeout(self.timeout))
         } else {
@@ -246,14 +283,14 @@ impl RequestTracker {
         }
     }
 
-    /// Appends the request to the channel's output buffer.
-    pub(crate) fn write_request(&self, channel: &mut Channel, id: u64, timeout: Duration) {
-        // A write in a long pipeline may be queued for longer than the attempt timeout.
-        self.request.write_request(
-            channel,
-            id,
-            if self.is_pipelined { self.timeout } else { timeout },
-        );
+    /// The timeout to send to a node that is pinged while it is silent. A write gets all its
+    /// remaining time, because sending it to the same leader again would only add to the load.
+    pub(crate) fn node_timeout(&self, now: Time, attempt_timeout: Duration) -> Duration {
+        if self.request.is_write() {
+            self.deadline.since(now).min(self.timeout)
+        } else {
+            attempt_timeout
+        }
     }
 
     /// Decides what a reply means for the request.

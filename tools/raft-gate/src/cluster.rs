@@ -30,6 +30,10 @@ pub(crate) use self::health::{ClusterHealth, HealthError};
 pub(crate) use self::prober::spawn_prober;
 pub(crate) use self::sessions::close_sessions;
 
+/// Larger writes take other connections to the leader than smaller ones. The leader serves its
+/// connections fairly, so small writes and renewals stay quick when large ones overload it.
+pub(crate) const MAX_SMALL_WRITE_BYTES: usize = 1 << 10;
+
 /// How long the leader of a new cluster may take to propose the first feature level.
 const INITIAL_LEVEL_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -4,6 +4,7 @@
 //! deduplicates writes by sequence number.
 
 use bytes::Bytes;
+use prost::Message;
 use raft_client::{ClientError, ClientRequest, SequenceGuard};
 use raft_commands::etcd::error::{EtcdError, TIMED_OUT};
 use raft_commands::etcd::{self, EtcdResponse, Request};
@@ -43,7 +44,8 @@ impl CallContext {
     ) -> Result<EtcdResponse, EtcdError> {
         let build_request =
             |session: Option<SessionHeader<'_>>| ClientRequest::etcd_write(session, request);
-        let reply = self.write_with_retry(upstream, &build_request, seq, size).await;
+        let writer = upstream.writer(request.encoded_len());
+        let reply = self.write_with_retry(writer, &build_request, seq, size).await;
         self.decode_write_reply(reply).await
     }
 
@@ -149,7 +151,8 @@ impl CallContext {
         };
         let upstream = self.upstream().await?;
         let size = RequestSize::from_len(value.len());
-        let reply = self.write_with_retry(&upstream, &build_request, &mut None, size).await;
+        let writer = upstream.writer(key.len() + value.len());
+        let reply = self.write_with_retry(writer, &build_request, &mut None, size).await;
         let ReplyBody::Done { at: position, .. } = reply.map_err(|error| self.map_error(error))?
         else {
             return Err(invalid_response_error());
@@ -166,7 +169,7 @@ impl CallContext {
         request: DeleteRangeRequest,
     ) -> Result<DeleteRangeResponse, EtcdError> {
         let delete = RequestOp { request_delete_range: Some(request), ..RequestOp::default() };
-        let request = Request::from_operation(delete);
+        let mut request = Request::from_operation(delete);
         let upstream = self.upstream().await?;
         let size = RequestSize::from_write(&request);
         let mut total = DeleteRangeResponse::default();
@@ -188,6 +191,7 @@ impl CallContext {
             if !is_partial {
                 return Ok(total);
             }
+            request.is_continuation = true;
         }
     }
 

@@ -1,5 +1,6 @@
-//! The etcd server's connections to the cluster. Each user has one *upstream*: two connections and
-//! one session, shared by all of that user's calls.
+//! The etcd server's connections to the cluster. Each user has one *upstream*: a few connections,
+//! shared by all of that user's calls. Small and large writes have separate *writers*, each with
+//! a connection and a session, so that a flood of large writes doesn't delay the small ones.
 //!
 //! The session deduplicates writes. Each write gets a sequence number, and the cluster responds to
 //! a repeated number from its cache. The gate opens the session on demand:
@@ -23,6 +24,7 @@ use raft_wire::ReplyBody;
 use tokio::time::{Instant, timeout};
 
 use super::api::UserIdentity;
+use crate::cluster::MAX_SMALL_WRITE_BYTES;
 
 /// The upper bound on the request timeout. With two gates, Patroni fails over to the other one
 /// after 2.5 seconds.
@@ -69,10 +71,17 @@ pub(super) struct Upstream {
     user_name: String,
     /// The credentials with which the clients connect.
     pub(super) auth: ClientAuth,
-    /// Used for writes, which go through the session, and for short reads.
+    /// Used for short reads and for leases. It is the client of the writer for small writes.
     pub(super) client: AsyncClient,
     /// Used for range reads, whose responses would delay all other responses.
     pub(super) bulk_client: AsyncClient,
+    /// The writers for small and for large writes.
+    writers: [Writer; 2],
+}
+
+/// Sends writes that take effect once.
+pub(super) struct Writer {
+    pub(super) client: AsyncClient,
     session: WriteSession,
 }
 
@@ -93,7 +102,8 @@ impl UserUpstreams {
     pub(super) fn new(options: &Options, auth: &ClientAuth) -> UserUpstreams {
         let options =
             Options { timeout: options.timeout.min(MAX_REQUEST_TIMEOUT), ..options.clone() };
-        let gate_user = Upstream::new(&options, String::new(), auth.clone(), WriteSession::new());
+        let sessions = [WriteSession::new(), WriteSession::new()];
+        let gate_user = Upstream::new(&options, String::new(), auth.clone(), sessions);
         UserUpstreams { options, gate_user, by_user: Mutex::new(LruCache::unbounded()) }
     }
 
@@ -133,21 +143,23 @@ impl UserUpstreams {
         if let Some(upstream) = by_user.get(user) {
             return Ok(Arc::clone(upstream));
         }
-        let mut session = WriteSession::new();
+        let mut sessions = [WriteSession::new(), WriteSession::new()];
         if by_user.len() >= MAX_USERS {
             // The cache lists the most recently used first.
             let oldest_idle =
                 by_user.iter().rfind(|(_, upstream)| active_call_count(upstream) == 0);
             let (idle_user, upstream) = oldest_idle.ok_or(TOO_MANY_REQUESTS)?;
-            // The new user reuses the name of the evicted session, so that the new session replaces
-            // it. Otherwise sessions would pile up: the cluster retains even a closed session for
+            // The new user reuses the names of the evicted sessions, so that the new ones replace
+            // them. Otherwise sessions would pile up: the cluster retains even a closed session for
             // an hour.
-            session.name.clone_from(&upstream.session.name);
-            session.open_count = upstream.session.open_count().into();
+            for (session, evicted) in sessions.iter_mut().zip(&upstream.writers) {
+                session.name.clone_from(&evicted.session.name);
+                session.open_count = evicted.session.open_count().into();
+            }
             let idle_user = idle_user.clone();
             by_user.pop(&idle_user);
         }
-        let upstream = Upstream::new(&self.options, user_name, auth, session);
+        let upstream = Upstream::new(&self.options, user_name, auth, sessions);
         by_user.put(user.clone(), Arc::clone(&upstream));
         Ok(upstream)
     }
@@ -161,8 +173,11 @@ impl UserUpstreams {
     pub(super) fn sessions(&self) -> Vec<(ClientAuth, Vec<u8>)> {
         let by_user = self.lock_by_user();
         let upstreams = by_user.iter().map(|(_, upstream)| upstream).chain([&self.gate_user]);
-        let opened = upstreams.filter(|upstream| upstream.session.open_count() > 0);
-        opened.map(|upstream| (upstream.auth.clone(), upstream.session.name.clone())).collect()
+        let sessions = upstreams.flat_map(|upstream| {
+            upstream.writers.iter().map(|writer| (&upstream.auth, &writer.session))
+        });
+        let opened = sessions.filter(|(_, session)| session.open_count() > 0);
+        opened.map(|(auth, session)| (auth.clone(), session.name.clone())).collect()
     }
 
     fn lock_by_user(&self) -> MutexGuard<'_, LruCache<UserIdentity, Arc<Upstream>>> {
@@ -181,13 +196,21 @@ impl Upstream {
         options: &Options,
         user_name: String,
         auth: ClientAuth,
-        session: WriteSession,
+        sessions: [WriteSession; 2],
     ) -> Arc<Upstream> {
-        let client = AsyncClient::from_setup(options.clone().with_auth(&auth));
-        let bulk_client = AsyncClient::from_setup(options.clone().with_auth(&auth));
-        Arc::new(Upstream { user_name, auth, client, bulk_client, session })
+        let connect = || AsyncClient::from_setup(options.clone().with_auth(&auth));
+        let writers = sessions.map(|session| Writer { client: connect(), session });
+        let (client, bulk_client) = (writers[0].client.clone(), connect());
+        Arc::new(Upstream { user_name, auth, client, bulk_client, writers })
     }
 
+    /// The writer for a request of this size.
+    pub(super) const fn writer(&self, bytes: usize) -> &Writer {
+        &self.writers[(bytes > MAX_SMALL_WRITE_BYTES) as usize]
+    }
+}
+
+impl Writer {
     /// Sends a write that takes effect once, even if its response is lost and it is resent.
     ///
     /// The write's sequence number is stored in `seq`, even if the write fails. The cluster caches
@@ -196,13 +219,14 @@ impl Upstream {
         &self,
         build_request: &impl BuildWriteRequest,
         seq: &mut Option<SequenceGuard>,
+        timeout: Duration,
     ) -> Result<ReplyBody, ClientError> {
-        match self.try_write(build_request, seq).await {
+        match self.try_write(build_request, seq, timeout).await {
             // The cluster has evicted the session, or was restored from an earlier backup. If no
             // earlier attempt has failed, the write had no effect and can be resent in a new
             // session.
             Err(error) if error.is_session_ended() && error.attempts().is_empty() => {
-                Box::pin(self.try_write(build_request, seq)).await
+                Box::pin(self.try_write(build_request, seq, timeout)).await
             }
             result => result,
         }
@@ -214,13 +238,14 @@ impl Upstream {
         &self,
         build_request: &impl BuildWriteRequest,
         seq: &mut Option<SequenceGuard>,
+        timeout: Duration,
     ) -> Result<ReplyBody, ClientError> {
         let session = &self.session;
         if !session.is_fresh() {
             Box::pin(self.open_session()).await?;
         }
         let open_count_at_send = session.open_count();
-        let result = self.client.write_retaining_seq(build_request, seq).await;
+        let result = self.client.write_retaining_seq(build_request, seq, timeout).await;
         match &result {
             Err(error) if error.is_session_ended() => session.mark_closed(open_count_at_send).await,
             Err(_) => {}

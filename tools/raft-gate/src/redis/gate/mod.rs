@@ -173,18 +173,17 @@ impl Gate {
         self.env.timeout()
     }
 
-    /// Takes the user's next write batch that is ready to be sent. `in_flight` returns the number
-    /// of the user's in-flight batches of a given kind.
+    /// Takes the user's next write batch that is ready to be sent. `in_flight` is explained at
+    /// [`Outboxes::poll_write`].
     pub(crate) fn poll_write(
         &mut self,
         user: UserId,
-        in_flight: impl Fn(BatchKind) -> usize,
+        in_flight: impl Fn(&Batch) -> Option<usize>,
     ) -> Option<WorkItem> {
         // The subscription changes that the leader hasn't confirmed yet.
         let unconfirmed = self.registries[user].unconfirmed_range();
         loop {
-            let mut batch =
-                self.outboxes.poll_write(user, &in_flight, unconfirmed, self.env.now())?;
+            let mut batch = self.outboxes.poll_write(user, &in_flight, unconfirmed, &self.env)?;
             self.blocking().withdraw_abandoned_attempts(&mut batch);
             // If all its commands were withdrawn, the next batch is tried.
             if batch.command_count() > 0 {

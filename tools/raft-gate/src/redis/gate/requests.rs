@@ -299,9 +299,14 @@ impl Gate {
         let logged_args = logs_all_commands(&self.env).then(|| args.clone());
         let size = command.size();
         let fits = |batch: &Batch| batch.has_capacity(size.steps, size.bytes);
-        let Some(batch) =
-            self.outboxes.join_batch(slot, BatchKind::Direct, fits, &mut self.clients, &self.env)
-        else {
+        let Some(batch) = self.outboxes.join_batch(
+            slot,
+            BatchKind::Direct,
+            size.bytes,
+            fits,
+            &mut self.clients,
+            &self.env,
+        ) else {
             return Ok(Disposition::Deferred);
         };
         let source = match command.append_to(self.env.unix_millis(), &mut batch.transaction) {

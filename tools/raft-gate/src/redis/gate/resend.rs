@@ -24,11 +24,6 @@ use super::users::UserId;
 /// The message for a command whose timeout was used up by earlier commands in its batch.
 const TIMED_OUT_IN_BATCH: &str = "timed out behind slow scripts or commands; nothing was done";
 
-/// A call is resent only if at least `timeout / MIN_REMAINING_DIVISOR` remains. With less time, a
-/// script would probably time out with an unknown outcome, whereas an unsent call is certain to
-/// have no effect.
-const MIN_REMAINING_DIVISOR: u32 = 8;
-
 /// The properties that resent commands inherit from their original batch.
 #[derive(Clone, Copy)]
 pub(super) struct ResendContext {
@@ -65,7 +60,7 @@ impl Gate {
         // No other command may join, since it would have to wait for all of these calls.
         batch.is_closed = true;
         let max_output_bytes = self.clients.max_output_bytes();
-        let min_useful_deadline = now + timeout / MIN_REMAINING_DIVISOR;
+        let min_useful_deadline = now + self.env.min_useful_time();
         // The clients that still have a pending call, which their later replies must follow.
         let mut pending_clients = BTreeSet::new();
         // The clients whose call was rejected for lack of time. None of their later calls may run.

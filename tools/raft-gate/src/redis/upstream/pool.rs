@@ -25,7 +25,7 @@ use raft_model::Time;
 
 use super::connection::{TrafficClass, Upstream};
 use super::transport::DispatcherFactory;
-use crate::redis::gate::{BatchKind, Gate, UserId, WorkItem};
+use crate::redis::gate::{Batch, BatchKind, Gate, UserId, WorkItem};
 use crate::redis::io::Io;
 
 const DEDICATED_WRITER_COUNT: usize = 16;
@@ -65,23 +65,27 @@ struct UserLoad {
     idle_index: Option<usize>,
     /// The number of connections that are carrying the user's work.
     busy_count: usize,
-    /// The number of the user's in-flight batches that are sent as a plain store transaction.
-    direct_batches: usize,
-    /// The number of the user's in-flight write batches whose Redis commands the leader executes.
-    executed_batches: usize,
-    /// Whether more than half of the connections are busy, for any user.
+    /// The number of the user's in-flight write batches, by [`class_index`].
+    batch_counts: [usize; 4],
+    /// Whether more than half of the shared connections are busy, for any user.
     is_pool_busy: bool,
+    /// Whether another bulk batch leaves a quarter of the connections for the other batches.
+    has_room_for_bulk: bool,
 }
 
 impl UserLoad {
-    /// The number of batches of this kind that count as in flight. When the pool is busy, even one
-    /// counts as too many: further small batches would take over the connections of other users,
-    /// who would then have to log in again.
-    fn in_flight(&self, kind: BatchKind) -> usize {
-        let batch_count =
-            if kind == BatchKind::Direct { self.direct_batches } else { self.executed_batches };
-        if self.is_pool_busy && batch_count > 0 { usize::MAX } else { batch_count }
+    /// The number of batches of this one's class that count as in flight, or `None` if it must wait.
+    /// When the pool is busy, even one counts as too many: further small batches would take over the
+    /// connections of other users, who would then have to log in again.
+    fn in_flight(&self, batch: &Batch) -> Option<usize> {
+        let batch_count = self.batch_counts[class_index(batch)];
+        (self.has_room_for_bulk || !batch.is_bulk)
+            .then_some(if self.is_pool_busy && batch_count > 0 { usize::MAX } else { batch_count })
     }
+}
+
+fn class_index(batch: &Batch) -> usize {
+    2 * usize::from(batch.kind == BatchKind::Direct) + usize::from(batch.is_bulk)
 }
 
 impl<T: Io> UpstreamPool<T> {
@@ -169,7 +173,7 @@ impl<T: Io> UpstreamPool<T> {
                 // The gate holds a small batch back while another one of its kind is in flight. So
                 // a few clients share a log entry, while the full batches of many clients are sent
                 // immediately.
-                TrafficClass::Writes => gate.poll_write(user, |kind| load.in_flight(kind)),
+                TrafficClass::Writes => gate.poll_write(user, |batch| load.in_flight(batch)),
                 TrafficClass::Reads if load.busy_count < MAX_READS_PER_USER => gate.poll_read(user),
                 TrafficClass::Reads => None,
             };
@@ -207,25 +211,26 @@ impl<T: Io> UpstreamPool<T> {
             if serves_user(upstream) { None } else { Some(upstream.last_used) }
         };
         let idle_indexes = indexes.clone().filter(|index| self.upstreams[*index].is_idle());
-        let is_pool_busy = 2 * idle_indexes.clone().count() < indexes.clone().count();
+        let pool_size = indexes.clone().count();
+        let is_pool_busy = !is_gate_user && 2 * idle_indexes.clone().count() < pool_size;
+        let batches = indexes.clone().filter_map(|index| self.upstreams[index].batch());
+        let has_room_for_bulk = 4 * batches.filter(|batch| batch.is_bulk).count() < 3 * pool_size;
         let idle_index = idle_indexes.min_by_key(rank);
 
         let mut load = UserLoad {
             idle_index,
             busy_count: 0,
-            direct_batches: 0,
-            executed_batches: 0,
+            batch_counts: [0; 4],
             is_pool_busy,
+            has_room_for_bulk,
         };
         for upstream in indexes.map(|index| &self.upstreams[index]) {
             if upstream.is_idle() || !serves_user(upstream) {
                 continue;
             }
             load.busy_count += 1;
-            match upstream.batch().map(|batch| batch.kind) {
-                Some(BatchKind::Direct) => load.direct_batches += 1,
-                Some(BatchKind::Executed) => load.executed_batches += 1,
-                _ => {}
+            if let Some(batch) = upstream.batch() {
+                load.batch_counts[class_index(batch)] += 1;
             }
         }
         load

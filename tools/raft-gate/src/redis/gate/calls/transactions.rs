@@ -140,7 +140,9 @@ pub(crate) fn handle_exec(
     // `take_transaction` can't be undone. So if the client has earlier commands in a batch, first make
     // sure that the transaction can join them.
     let fits = |batch: &Batch| batch.has_capacity_for_call(call_bytes);
-    if !clients[slot].is_idle() && outboxes.join_batch(slot, kind, fits, clients, env).is_none() {
+    if !clients[slot].is_idle()
+        && outboxes.join_batch(slot, kind, call_bytes, fits, clients, env).is_none()
+    {
         return Ok(Disposition::Deferred);
     }
     Ok(match clients[slot].take_transaction()? {

@@ -100,6 +100,12 @@ impl Environment {
         self.settings.timeout
     }
 
+    /// With less time left, a script or a large write would probably time out with an unknown
+    /// outcome, whereas an unsent one is certain to have no effect.
+    pub(crate) fn min_useful_time(&self) -> Duration {
+        self.timeout() / 8
+    }
+
     pub(crate) const fn parameters(&self) -> ConfigParameters {
         self.parameters
     }

@@ -24,6 +24,7 @@ use super::environment::Environment;
 use super::registry::UnconfirmedRange;
 use super::types::{Batch, BatchCommand, BatchKind, CallJob, ClientId, Disposition, WorkItem};
 use super::users::{PerUser, UserId};
+use crate::cluster::MAX_SMALL_WRITE_BYTES;
 
 /// While this many batches of its kind are in flight, a small batch waits for more commands.
 const TARGET_IN_FLIGHT: usize = 1;
@@ -89,9 +90,13 @@ impl Outboxes {
         self.by_user[batch.user].queue_mut(batch.kind).push_back(batch);
     }
 
-    /// Takes the oldest write batch that should be sent now. `in_flight` returns the number of
-    /// in-flight batches of a given kind. While there are any, a batch that can still grow waits
-    /// for more commands.
+    /// Takes the write batch that should be sent next. `in_flight` returns the number of in-flight
+    /// batches of the same class as a given one, or `None` if that class may send no more. While
+    /// there are any, a batch that can still grow waits for more commands.
+    ///
+    /// The class with the fewest batches in flight goes first, and within it the oldest batch. But
+    /// a batch that has used up half of its timeout goes last. Otherwise an overloaded gate would
+    /// send only batches that are about to time out.
     ///
     /// Writes also wait for the subscription changes that preceded them. `unconfirmed` holds the
     /// sequence numbers of the changes that the leader hasn't confirmed yet. For example, Celery
@@ -100,25 +105,29 @@ impl Outboxes {
     pub(crate) fn poll_write(
         &mut self,
         user: UserId,
-        in_flight: impl Fn(BatchKind) -> usize,
+        in_flight: impl Fn(&Batch) -> Option<usize>,
         unconfirmed: Option<UnconfirmedRange>,
-        now: Time,
+        env: &Environment,
     ) -> Option<Batch> {
-        let outbox = &mut self.by_user[user];
+        let (outbox, now) = (&mut self.by_user[user], env.now());
         if let Some(unconfirmed) = unconfirmed {
             outbox.hold_until_confirmed(unconfirmed.last);
         }
-        let is_ready = |(index, batch): (usize, &Batch)| {
+        let rank_if_ready = |(index, batch): (usize, &Batch)| {
+            let (in_flight, remaining) = (in_flight(batch)?, batch.deadline.since(now));
+            if batch.is_bulk && remaining < env.min_useful_time() {
+                return None;
+            }
             if let Some(unconfirmed) = unconfirmed
                 && let Some(awaited_seq) = batch.awaited_confirmation
                 && unconfirmed.first <= awaited_seq
             {
                 // A subscription that the batch waits for isn't confirmed yet.
-                return false;
+                return None;
             }
-            // New commands join only the last batch of their kind.
+            // New commands join only the last batch of their class.
             let has_successor =
-                outbox.writes.range(index + 1..).any(|next| next.kind == batch.kind);
+                outbox.writes.range(index + 1..).any(|next| next.is_same_class(batch));
             let is_worth_sending =
                 batch.is_closed || batch.is_exclusive || batch.is_half_full() || has_successor;
             let has_scripts = !batch.calls.scripts.is_empty();
@@ -129,9 +138,10 @@ impl Outboxes {
             } else {
                 TARGET_IN_FLIGHT
             };
-            is_worth_sending || in_flight(batch.kind) < max_in_flight
+            let is_stale = remaining < env.timeout() / 2;
+            (is_worth_sending || in_flight < max_in_flight).then_some((is_stale, in_flight, index))
         };
-        let index = outbox.writes.iter().enumerate().position(is_ready)?;
+        let (_, _, index) = outbox.writes.iter().enumerate().filter_map(rank_if_ready).min()?;
         outbox.writes.remove(index)
     }
 
@@ -208,12 +218,13 @@ impl Outboxes {
     }
 
     /// Returns the batch for a client's next command: the batch with its earlier commands or, if
-    /// there are none, the last batch of this kind if the command `fits`, or else a new one.
+    /// there are none, the last batch of its class if the command `fits`, or else a new one.
     /// Returns `None` if the client must wait.
     pub(crate) fn join_batch(
         &mut self,
         slot: usize,
         kind: BatchKind,
+        command_bytes: usize,
         fits: impl Fn(&Batch) -> bool,
         clients: &mut Clients,
         env: &Environment,
@@ -230,25 +241,31 @@ impl Outboxes {
         client.needs_other_batch_kind = false;
         let user = client.user;
         let has_more_input = client.input.buffered_len() > 0;
+        let is_write = matches!(kind, BatchKind::Direct | BatchKind::Executed);
+        let is_bulk =
+            is_write && command_bytes + client.input.buffered_len() > MAX_SMALL_WRITE_BYTES;
         // A client with `CLIENT TRACKING NOLOOP` gets no invalidations for its own writes. A change
         // notification identifies only the log entry, so that client needs an *exclusive* batch,
         // which no other client joins.
-        if client.skips_own_writes() && matches!(kind, BatchKind::Direct | BatchKind::Executed) {
+        if client.skips_own_writes() && is_write {
             let batch = self.new_batch(slot, kind, clients, env);
-            batch.is_exclusive = true;
+            (batch.is_exclusive, batch.is_bulk) = (true, is_bulk);
             return Some(batch);
         }
         let queue = self.by_user[user].queue_mut(kind);
-        let last_open = queue
-            .iter()
-            .rposition(|batch| batch.kind == kind && !batch.is_closed && !batch.is_exclusive);
+        let last_open = queue.iter().rposition(|batch| {
+            let is_same_class = batch.kind == kind && (batch.is_bulk == is_bulk || !is_write);
+            is_same_class && !batch.is_closed && !batch.is_exclusive
+        });
         // A pipelining client needs space for its next commands too.
         let fits_pipeline = |batch: &Batch| {
             !batch.is_half_full() && batch.has_capacity_for_call(4 * SMALL_PIPELINE_BYTES)
         };
         let can_join = |batch: &Batch| fits(batch) && (!has_more_input || fits_pipeline(batch));
         let Some(index) = last_open.filter(|index| can_join(&queue[*index])) else {
-            return Some(self.new_batch(slot, kind, clients, env));
+            let batch = self.new_batch(slot, kind, clients, env);
+            batch.is_bulk = is_bulk;
+            return Some(batch);
         };
         let batch = &mut self.by_user[user].queue_mut(kind)[index];
         clients[slot].state = ClientState::InBatch(batch.id);
@@ -315,7 +332,7 @@ impl Outboxes {
         let is_barrier = job.is_barrier();
         let fits =
             |batch: &Batch| batch.has_capacity_for_call(batch.call_size(call_bytes, &job.scripts));
-        let Some(batch) = self.join_batch(slot, kind, fits, clients, env) else {
+        let Some(batch) = self.join_batch(slot, kind, call_bytes, fits, clients, env) else {
             return Disposition::Deferred;
         };
         batch.add(id, BatchCommand::Job(job));

@@ -381,8 +381,11 @@ fn write_batch_lingers_only_behind_same_kind() {
         harness.feed(client, &encode_pipeline(command));
     }
     // One direct batch is in flight, and no executed batch.
-    let mut poll_write =
-        || harness.gate.poll_write(UserId::GATE, |kind| (kind == BatchKind::Direct).into());
+    let mut poll_write = || {
+        harness
+            .gate
+            .poll_write(UserId::GATE, |batch| Some((batch.kind == BatchKind::Direct).into()))
+    };
     assert!(matches!(poll_write(), Some(WorkItem::Batch(Batch { kind: BatchKind::Executed, .. }))));
     assert!(poll_write().is_none());
 }
@@ -395,9 +398,9 @@ fn write_does_not_wait_for_slow_commit() {
     assert!(linger < Duration::from_millis(5));
     harness.advance_time(linger);
     // The closure returns the number of batches in flight. After the linger time, the limit is 8.
-    assert!(harness.gate.poll_write(UserId::GATE, |_| 8).is_none());
+    assert!(harness.gate.poll_write(UserId::GATE, |_| Some(8)).is_none());
     assert!(harness.gate.next_deadline() > Some(harness.now.time), "the event loop would spin");
-    assert!(harness.gate.poll_write(UserId::GATE, |_| 7).is_some());
+    assert!(harness.gate.poll_write(UserId::GATE, |_| Some(7)).is_some());
 }
 
 #[test]

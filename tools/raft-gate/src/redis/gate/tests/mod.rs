@@ -177,7 +177,8 @@ impl Harness {
         let users =
             [vec![UserId::GATE], self.gate.users_with_unsent_batches(UserId::GATE)].concat();
         users.into_iter().find_map(|user| {
-            let work = self.gate.poll_write(user, |_| 0).or_else(|| self.gate.poll_read(user));
+            let work =
+                self.gate.poll_write(user, |_| Some(0)).or_else(|| self.gate.poll_read(user));
             work.inspect(|work| assert_eq!(work.user(), user))
         })
     }

@@ -300,7 +300,7 @@ impl Network {
             match self.rng.below(7) {
                 0 => self.send_random_chunk(),
                 1 => {
-                    let work = self.harness.gate.poll_write(user, |_| 0);
+                    let work = self.harness.gate.poll_write(user, |_| Some(0));
                     self.pending_work.extend(work.map(|work| (gate, work)));
                 }
                 2 => {

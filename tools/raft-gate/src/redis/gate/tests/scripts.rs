@@ -116,8 +116,8 @@ fn only_script_batch_is_sent_while_another_is_in_flight() {
     let [pusher, script_client] = [(); 2].map(|()| harness.connect());
     harness.feed(pusher, &encode_pipeline("RPUSH l a"));
     // The closure returns the number of batches in flight.
-    assert!(harness.gate.poll_write(UserId::GATE, |_| 1).is_none());
+    assert!(harness.gate.poll_write(UserId::GATE, |_| Some(1)).is_none());
     harness.feed(script_client, &encode_pipeline("EVAL return 0"));
-    assert!(harness.gate.poll_write(UserId::GATE, |_| 2).is_none());
-    assert!(harness.gate.poll_write(UserId::GATE, |_| 1).is_some());
+    assert!(harness.gate.poll_write(UserId::GATE, |_| Some(2)).is_none());
+    assert!(harness.gate.poll_write(UserId::GATE, |_| Some(1)).is_some());
 }

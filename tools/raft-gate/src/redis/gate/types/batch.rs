@@ -25,6 +25,7 @@ use raft_state::kv::{MAX_STEPS, TransactionBuilder};
 
 use super::ClientId;
 use super::job::{CallJob, Continuation};
+use crate::cluster::MAX_SMALL_WRITE_BYTES;
 use crate::redis::command::{CommandSize, CommandSteps, ExpectedResponse};
 use crate::redis::gate::users::UserId;
 
@@ -71,6 +72,9 @@ pub(crate) struct Batch {
     pub(crate) report_request: ReportRequest,
     /// One item per command, in insertion order.
     pub(in crate::redis::gate) items: Vec<BatchItem>,
+    /// Whether the batch is for large commands and long pipelines. Those have batches of their own,
+    /// so that a flood of them doesn't delay the clients that write little.
+    pub(crate) is_bulk: bool,
     /// Whether nothing else may be added.
     pub(in crate::redis::gate) is_closed: bool,
     /// Whether only the client that started the batch may add to it.
@@ -152,6 +156,11 @@ impl Batch {
         !self.is_closed && self.step_count + step_count <= MAX_STEPS && is_within_limits
     }
 
+    /// Whether a new command for `other` could have joined this batch instead.
+    pub(crate) fn is_same_class(&self, other: &Batch) -> bool {
+        (self.kind, self.is_bulk) == (other.kind, other.is_bulk)
+    }
+
     /// Whether a call of this size still fits.
     pub(crate) const fn has_capacity_for_call(&self, bytes: usize) -> bool {
         // Calls add no steps to the transaction.
@@ -183,6 +192,7 @@ impl Batch {
         self.items.push(BatchItem { client, source });
         self.step_count += size.steps;
         self.total_bytes += size.bytes;
+        self.is_bulk |= size.bytes > MAX_SMALL_WRITE_BYTES;
     }
 
     /// Adds a call, or a local reply that must follow the replies to the client's earlier commands.
@@ -193,7 +203,9 @@ impl Batch {
                 ReplySource::Local(reply)
             }
             BatchCommand::Job(CallJob { call, scripts, continuation }) => {
-                self.total_bytes += self.call_size(call.encoded_len(), &scripts);
+                let call_bytes = call.encoded_len();
+                self.total_bytes += self.call_size(call_bytes, &scripts);
+                self.is_bulk |= call_bytes > MAX_SMALL_WRITE_BYTES;
                 for script in &scripts {
                     let is_new = self.script_digests.insert(script.digest.clone());
                     if is_new {
