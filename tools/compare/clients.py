@@ -70,13 +70,13 @@ def redis_call(port: int, *words: object, timeout_s: float = 60) -> Any:
         return client.call(*words)
 
 
-def etcd_call(port: int, path: str, timeout_s: float = 60, **fields: str | int) -> Any:
+def etcd_call(port: int, path: str, timeout_s: float = 60, host: str = "127.0.0.1", **fields: str | int) -> Any:
     """One call of etcd's API as JSON. Its text fields are keys and values."""
     body = {
         name: base64.b64encode(value.encode()).decode() if isinstance(value, str) else value
         for name, value in fields.items()
     }
-    with closing(http.client.HTTPConnection("127.0.0.1", port, timeout_s)) as connection:
+    with closing(http.client.HTTPConnection(host, port, timeout_s)) as connection:
         connection.request("POST", f"/v3/{path}", json.dumps(body).encode())
         answer = connection.getresponse()
         if answer.status != 200:

@@ -1,4 +1,4 @@
-"""Starts and stops the measured systems on loopback. The checks in tools/checks use this module too."""
+"""Starts and stops the measured systems, by default on loopback. The checks in tools/checks use this module too."""
 
 import itertools
 import json
@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Self
 
 from clients import etcd_call, redis_call
+from links import Links
 from processes import (
     TIMEOUT_S,
     clean_environment,
@@ -76,11 +77,20 @@ class Cluster:
     nodes = NODES
     # The client port of each node.
     ports: list[int]
+    links: Links | None = None
 
     def __init__(self, parent: Path) -> None:
         self.parent = parent
         self.commands: list[list[str]] = []
         self.processes: list[subprocess.Popen[bytes]] = []
+
+    def behind(self, links: Links) -> Self:
+        """Makes the nodes of raft or etcd start in these namespaces."""
+        self.links = links
+        return self
+
+    def host(self, index: int) -> str:
+        return self.links.host(index) if self.links else "127.0.0.1"
 
     def start(self) -> None:
         raise NotImplementedError
@@ -114,8 +124,10 @@ class Cluster:
             process.wait()
 
     def spawn(self, command: Sequence[object]) -> None:
-        self.commands.append(list(map(str, command)))
-        self.processes.append(self.launch(len(self.processes)))
+        index = len(self.processes)
+        prefix = self.links.prefix(index) if self.links and index < self.nodes else []
+        self.commands.append([*prefix, *map(str, command)])
+        self.processes.append(self.launch(index))
 
     def launch(self, index: int) -> subprocess.Popen[bytes]:
         with (self.directory / f"{index}.log").open("ab") as log:
@@ -145,10 +157,10 @@ class Cluster:
             if process.poll() is not None:
                 raise SystemExit(self.describe_exit(index))
 
-    def wait_for_port(self, port: int) -> None:
+    def wait_for_port(self, port: int, host: str = "127.0.0.1") -> None:
         def connect() -> socket.socket:
             self.check_processes()
-            return socket.create_connection(("127.0.0.1", port), 1)
+            return socket.create_connection((host, port), 1)
 
         wait_for(connect, f"opening port {port}").close()
 
@@ -187,12 +199,12 @@ class RaftCluster(Cluster):
         text = "[Cluster]\nDataDirectory = data\n[Nodes]\n"
         text += "".join(f"Node{node} = N{node}\n" for node in range(1, self.nodes + 1))
         for node, port in enumerate(self.ports, 1):
-            text += f"[Node.N{node}]\nHost = 127.0.0.1\nPort = {port}\n"
+            text += f"[Node.N{node}]\nHost = {self.host(node - 1)}\nPort = {port}\n"
         (self.directory / "raft.ini").write_text(text + self.settings)
         for index in range(self.nodes):
             self.spawn(self.node_command(index))
-        for port in self.ports:
-            self.wait_for_port(port)
+        for index, port in enumerate(self.ports):
+            self.wait_for_port(port, self.host(index))
         self.control("-t", f"{TIMEOUT_S}s", "wait", "--leader")
 
     def node_command(self, index: int) -> list[object]:
@@ -246,10 +258,10 @@ class EtcdCluster(Cluster):
         self.flags = flags
 
     def start(self) -> None:
-        peers = [f"http://127.0.0.1:{port}" for port in free_ports(self.nodes)]
+        peers = [f"http://{self.host(index)}:{port}" for index, port in enumerate(free_ports(self.nodes))]
         members = ",".join(f"n{index}={peer}" for index, peer in enumerate(peers))
         for index, peer in enumerate(peers):
-            client = f"http://127.0.0.1:{self.ports[index]}"
+            client = f"http://{self.host(index)}:{self.ports[index]}"
             command = [require_installed("etcd", "etcd-server"), "--name", f"n{index}", "--initial-cluster", members]
             command += ["--listen-client-urls", client, "--advertise-client-urls", client]
             command += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
@@ -257,7 +269,7 @@ class EtcdCluster(Cluster):
 
     def is_leader(self, port: int) -> bool:
         self.check_processes()
-        status = etcd_call(port, "maintenance/status", 1)
+        status = etcd_call(port, "maintenance/status", 1, self.host(self.ports.index(port)))
         return bool(status.get("leader") == status["header"]["member_id"])
 
     def leader(self) -> int:
