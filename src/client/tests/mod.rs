@@ -15,6 +15,7 @@ mod download;
 #[cfg(feature = "history")]
 mod history;
 mod lock;
+mod overload;
 mod pipeline;
 #[cfg(feature = "tokio")]
 mod session_races;

@@ -216,23 +216,20 @@ fn catch_up_from_disk_survives_reconnects() {
 }
 
 #[test]
-fn leader_rejects_writes_as_busy_above_unpersisted_limit() {
+fn writes_above_unpersisted_limit_wait_for_the_leaders_disk() {
     let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec {
         max_unpersisted_bytes: 16 << 10,
         ..ClusterSpec::default()
     });
+    cluster.stalled_log_threads.insert(leader);
     let value = "x".repeat(1000);
     let puts: Vec<u64> =
         (0..50).map(|n| cluster.send_put(leader, &format!("k{n}"), &value)).collect();
-    let outcomes: Vec<String> = puts.into_iter().map(|put| cluster.wait_for_outcome(put)).collect();
-    let acked_count = outcomes.iter().filter(|outcome| *outcome == "done").count();
-    let busy_count = outcomes.iter().filter(|outcome| *outcome == "busy").count();
-    assert!(
-        acked_count >= 10 && busy_count >= 10 && acked_count + busy_count == 50,
-        "{acked_count} done, {busy_count} busy"
-    );
-    cluster.run_ms(50);
-    assert_eq!(cluster.write(leader, "later", "v"), "done");
+    cluster.run_ms(20);
+    let unpersisted_bytes = cluster.node(leader).driver.raft().memory_usage().unpersisted_bytes;
+    assert!((10 << 10..=16 << 10).contains(&unpersisted_bytes), "{unpersisted_bytes}");
+    cluster.stalled_log_threads.clear();
+    assert!(puts.into_iter().all(|put| cluster.wait_for_outcome(put) == "done"));
 }
 
 #[test]

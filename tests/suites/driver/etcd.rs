@@ -433,6 +433,23 @@ fn only_standalone_delete_is_split_if_too_large_for_one_entry() {
 }
 
 #[test]
+fn delete_that_cannot_be_atomic_takes_short_steps() {
+    let mut etcd = EtcdClient::start(ClusterSpec::default());
+    for batch in 0..800 {
+        etcd.write((0..128).map(|index| put(&format!("k{}", batch * 128 + index), "")).collect());
+    }
+    let mut delete_some = |is_continuation| {
+        let request = Request { is_continuation, ..Request::from_operation(delete("a..z")) };
+        let response = etcd.call(&request).unwrap();
+        let deleted = response.txn.unwrap().responses.remove(0).response_delete_range.unwrap();
+        (deleted.deleted, response.is_partial)
+    };
+    assert_eq!(delete_some(false), (8192, true));
+    assert_eq!(delete_some(true), (8192, true));
+    assert_eq!(delete_some(false), (800 * 128 - 2 * 8192, false));
+}
+
+#[test]
 fn full_memory_rejects_new_keys_unless_they_have_a_lease() {
     let (max_memory, storage) = (Some(28 << 20), StorageKind::Synced);
     let mut etcd = EtcdClient::start(ClusterSpec {

@@ -26,6 +26,7 @@ mod mass_expiry;
 mod membership;
 mod memory;
 mod metrics;
+mod overload;
 mod peer_health;
 mod permissions;
 mod preferred_leader;

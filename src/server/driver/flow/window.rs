@@ -236,3 +236,89 @@ impl Window {
         self.limit = fitting.combine(floor, u64::max);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const WRITE_BYTES: u64 = 10_000;
+
+    /// A window that is always full, in front of a link with this rate and round-trip time.
+    struct Link {
+        window: Window,
+        now: Time,
+        bytes_per_ms: u64,
+        round_trip: Duration,
+        /// When the link has sent everything.
+        idle_at: Time,
+        /// When each entry is applied.
+        applied_at: Vec<Time>,
+    }
+
+    impl Link {
+        fn new(bytes_per_ms: u64, round_trip_ms: u64) -> Link {
+            let (window, round_trip) = (Window::new(false), Duration::from_millis(round_trip_ms));
+            let now = Time::ZERO;
+            Link { window, now, bytes_per_ms, round_trip, idle_at: now, applied_at: Vec::new() }
+        }
+
+        /// Returns the link's utilization in percent, and the highest latency in milliseconds.
+        fn run_ms(&mut self, duration_ms: u64) -> (u64, u128) {
+            let (mut sent_bytes, mut max_latency) = (0, Duration::ZERO);
+            for _ in 0..duration_ms {
+                self.now = self.now + Duration::from_millis(1);
+                let applied = Index(self.applied_at.partition_point(|at| *at <= self.now) as u64);
+                let progress = LogProgress { durable: applied, committed: applied, applied };
+                self.window.on_progress(self.now, progress);
+                while Load::default().is_below(self.window.room()) {
+                    let send_time = Duration::from_micros(WRITE_BYTES * 1000 / self.bytes_per_ms);
+                    self.idle_at = self.idle_at.max(self.now) + send_time;
+                    self.applied_at.push(self.idle_at + self.round_trip);
+                    let index = Index(self.applied_at.len() as u64);
+                    let size = Load { bytes: WRITE_BYTES, entries: 1 };
+                    self.window.on_appended(self.now, index, size, self.now);
+                    sent_bytes += WRITE_BYTES;
+                    max_latency = max_latency.max(self.idle_at.since(self.now) + self.round_trip);
+                }
+            }
+            (100 * sent_bytes / (self.bytes_per_ms * duration_ms), max_latency.as_millis())
+        }
+    }
+
+    #[test]
+    fn link_stays_full_with_a_short_queue() {
+        for bytes_per_ms in [100, 10_000, 100_000] {
+            for round_trip_ms in [1, 50, 200] {
+                let mut link = Link::new(bytes_per_ms, round_trip_ms);
+                link.run_ms(10_000);
+                let (utilization, latency_ms) = link.run_ms(60_000);
+                let case = format!("{bytes_per_ms} B/ms, {round_trip_ms} ms");
+                assert!(utilization >= 90, "{case}: {utilization} %");
+                assert!(latency_ms <= 900, "{case}: {latency_ms} ms");
+            }
+        }
+    }
+
+    #[test]
+    fn window_recovers_from_one_stall() {
+        let mut link = Link::new(10_000, 50);
+        link.run_ms(3000);
+        link.idle_at = link.idle_at + Duration::from_secs(2);
+        link.run_ms(3000);
+        let (utilization, latency_ms) = link.run_ms(1000);
+        assert!(utilization >= 90 && latency_ms <= 300, "{utilization} %, {latency_ms} ms");
+    }
+
+    #[test]
+    fn window_follows_a_change_of_the_link() {
+        for (bytes_per_ms, round_trip_ms) in [(1000, 1), (10_000, 200)] {
+            let mut link = Link::new(10_000, 1);
+            link.run_ms(3000);
+            link.bytes_per_ms = bytes_per_ms;
+            link.round_trip = Duration::from_millis(round_trip_ms);
+            link.run_ms(6000);
+            let (utilization, latency_ms) = link.run_ms(5000);
+            assert!(utilization >= 90 && latency_ms <= 600, "{utilization} %, {latency_ms} ms");
+        }
+    }
+}

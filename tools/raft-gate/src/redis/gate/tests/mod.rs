@@ -7,6 +7,7 @@ mod commands;
 mod differential;
 mod limits;
 mod order;
+mod overload;
 mod pipelines;
 mod scripts;
 mod tracking;
