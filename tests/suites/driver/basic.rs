@@ -284,6 +284,19 @@ fn disk_stall_of_twenty_seconds_is_fatal() {
 }
 
 #[test]
+fn commit_of_timed_out_write_is_still_timed() {
+    let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
+    cluster.stalled_log_threads.extend(cluster.peers(leader));
+    let put = cluster.send(leader, 30, put(b"k"));
+    assert_eq!(cluster.wait_for_outcome(put), "unknown");
+    assert_eq!(cluster.node(leader).driver.metrics().commit_latency.count(), 0);
+    cluster.stalled_log_threads.clear();
+    cluster.run_until("the commit is timed", |cluster| {
+        cluster.node(leader).driver.metrics().commit_latency.count() == 1
+    });
+}
+
+#[test]
 fn no_client_waits_beyond_its_timeout() {
     let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::default());
     cluster.stalled_log_threads.extend(cluster.peers(leader));

@@ -1,6 +1,6 @@
 //! Tracks appended entries whose clients are waiting for the outcome.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use raft_model::{Index, IndexRange, LogId, Term, Time};
 
@@ -28,6 +28,9 @@ pub(super) struct PendingWrites {
     pending: VecDeque<PendingEntry>,
     /// A lower bound on the deadlines of the pending entries.
     earliest_deadline: Option<Time>,
+    /// When the writes arrived that have timed out, until their entries are committed. Without them,
+    /// no commit would seem to take longer than the clients' timeout.
+    expired_arrivals: BTreeMap<Index, Time>,
 }
 
 impl PendingWrites {
@@ -48,6 +51,26 @@ impl PendingWrites {
         let entries = self.pending.range(first..);
         let entries = entries.take_while(move |pending| pending.id.index <= range.last);
         entries.map(|pending| pending.waiter.received_at)
+    }
+
+    /// Takes the arrival times of the expired writes in `range`, which has just been committed.
+    pub(super) fn take_expired_arrivals(&mut self, range: IndexRange) -> Vec<Time> {
+        let mut arrivals = Vec::new();
+        while let Some(entry) = self.expired_arrivals.first_entry()
+            && *entry.key() <= range.last
+        {
+            // An earlier entry was already committed when its write expired.
+            let (index, received_at) = entry.remove_entry();
+            if index >= range.first {
+                arrivals.push(received_at);
+            }
+        }
+        arrivals
+    }
+
+    /// Forgets the expired writes, because another leader may replace their entries.
+    pub(super) fn forget_expired(&mut self) {
+        self.expired_arrivals.clear();
     }
 
     /// Returns the outcome for the client that is waiting at the index of the applied entry `id`.
@@ -94,8 +117,11 @@ impl PendingWrites {
         if self.earliest_deadline.is_none_or(|at| at > now) {
             return Vec::new();
         }
-        let waiters = self.pending.iter().map(|pending| pending.waiter);
-        let expired = waiters.filter(|waiter| waiter.deadline <= now).collect();
+        let mut expired = Vec::new();
+        for pending in self.pending.iter().filter(|pending| pending.waiter.deadline <= now) {
+            self.expired_arrivals.insert(pending.id.index, pending.waiter.received_at);
+            expired.push(pending.waiter);
+        }
         self.pending.retain(|pending| pending.waiter.deadline > now);
         self.earliest_deadline = self.pending.iter().map(|pending| pending.waiter.deadline).min();
         expired
@@ -159,6 +185,21 @@ mod tests {
         }
         assert_eq!(writes.take_through(Index(6)), [waiter(5, 100), waiter(6, 100)]);
         assert_eq!(writes.on_applied(id(2, 7)), Some(DecidedWrite::Applied(waiter(7, 100))));
+    }
+
+    #[test]
+    fn expired_write_keeps_its_arrival_time_until_it_is_committed() {
+        let mut writes = PendingWrites::default();
+        for index in 5..=8 {
+            writes.push(id(2, index), waiter(index, 100));
+        }
+        assert_eq!(writes.take_expired(Time::from_nanos(100)).len(), 4);
+        let only = |index| IndexRange { first: Index(index), last: Index(index) };
+        // Entry 5 was committed in time.
+        assert_eq!(writes.take_expired_arrivals(only(6)), [Time::from_nanos(6)]);
+        assert_eq!(writes.take_expired_arrivals(only(7)), [Time::from_nanos(7)]);
+        writes.forget_expired();
+        assert!(writes.take_expired_arrivals(only(8)).is_empty());
     }
 
     #[test]

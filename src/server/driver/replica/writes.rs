@@ -73,7 +73,8 @@ impl Replica {
 
     pub(super) fn record_commit_latency(&mut self, outbox: &mut Outbox, range: IndexRange) {
         let mut max_latency = Duration::ZERO;
-        let mut arrivals = self.writes.arrival_times(range).peekable();
+        let expired = self.writes.take_expired_arrivals(range);
+        let mut arrivals = self.writes.arrival_times(range).chain(expired).peekable();
         while let Some(received_at) = arrivals.next() {
             let count = 1 + std::iter::from_fn(|| arrivals.next_if_eq(&received_at)).count();
             let latency = outbox.now().since(received_at);
@@ -94,6 +95,7 @@ impl Replica {
     /// Reports an unknown outcome for the uncommitted writes of terms in which this node is no
     /// longer leader. Another leader may still commit them.
     pub(crate) fn abandon_writes(&mut self, consensus: &RaftHandle, clients: &mut Clients) {
+        self.writes.forget_expired();
         while let Some(waiter) =
             self.writes.pop_undecided(self.commit_index(), consensus.leader_term())
         {
