@@ -46,6 +46,8 @@ pub(super) enum CauseCode {
     SlowScript,
     /// A custom state machine was slow.
     SlowMachine,
+    /// Clients wrote more than the network, the disks or the state machine could take.
+    WriteOverload,
 
     /// Too many followers were faulty.
     LostMajority,

@@ -20,8 +20,9 @@ use super::election::Election;
 use super::formatting::{format_millis, format_nodes, format_timestamp};
 use super::leader_change::{Leadership, find_leaderships};
 use super::node_fault::disk_full_span;
+use super::overload::Overload;
 use super::time_span::{ONGOING, TimeSpan};
-use super::timeline::Timeline;
+use super::timeline::{TimedEvent, Timeline};
 use super::write_pause::WritePause;
 
 /// Shorter stalls are ignored, since times on different nodes can't be compared much more
@@ -31,11 +32,16 @@ const MIN_STALL_MILLIS: i64 = 250;
 /// Stalls with the same cause are reported together if they are at most this far apart.
 const MAX_GAP_MILLIS: i64 = 30_000;
 
+/// During a long series of slow commits, a node records only one in ten seconds. Reports that are at
+/// most this far apart may belong to such a series.
+const MAX_REPORT_GAP_MILLIS: i64 = 12_000;
+
 /// The incidents found so far. Their periods aren't reported again as stalls.
 pub(super) struct KnownIncidents<'a> {
     pub(super) elections: &'a [Election],
     pub(super) leader_pauses: &'a [WritePause],
     pub(super) slow_executions: &'a [WritePause],
+    pub(super) overloads: &'a [Overload<'a>],
 }
 
 /// A period in which a follower stored no writes.
@@ -51,6 +57,8 @@ struct FollowerFault {
 struct CommitStall {
     /// In chronological order, and never empty.
     spans: Vec<TimeSpan>,
+    /// The estimated duration of the further waits that the leader has only counted.
+    unrecorded_millis: i64,
     /// The faulty nodes during the stall, with their conditions.
     conditions: BTreeSet<(u16, NodeCondition)>,
     evidence: StallEvidence,
@@ -109,9 +117,11 @@ impl KnownIncidents<'_> {
         let is_due_to = |pauses: &[WritePause]| {
             pauses.iter().any(|pause| stall.extent().may_be_due_to(pause.span))
         };
-        // A slow script delays commits, but doesn't explain follower faults.
+        // Slow scripts and overloads delay commits, but don't explain follower faults.
+        let is_due_to_load = is_due_to(self.slow_executions)
+            || self.overloads.iter().any(|overload| overload.explains(stall.extent()));
         is_due_to(self.leader_pauses)
-            || (stall.evidence == StallEvidence::SlowCommit && is_due_to(self.slow_executions))
+            || (stall.evidence == StallEvidence::SlowCommit && is_due_to_load)
     }
 }
 
@@ -119,8 +129,12 @@ fn merge_repeats(stalls: Vec<CommitStall>) -> Vec<CommitStall> {
     let mut merged: Vec<CommitStall> = Vec::new();
     for stall in stalls {
         match merged.last_mut() {
-            Some(series) if stall.is_repeat_of(series) => series.spans.extend(stall.spans),
-            _ => merged.push(stall),
+            Some(series) if stall.is_repeat_of(series) => {
+                series.spans.extend(stall.spans);
+                series.unrecorded_millis += stall.unrecorded_millis;
+            }
+            // The waits before a series' first report belong to another incident.
+            _ => merged.push(CommitStall { unrecorded_millis: 0, ..stall }),
         }
     }
     merged
@@ -144,7 +158,7 @@ fn stalls_during_tenure(
     let mut stalls = stalls_without_majority(&faults, tolerated_faults);
     stalls.retain(|stall| stall.extent().duration_millis() >= MIN_STALL_MILLIS);
 
-    for wait in slow_commits(timeline, leader, tenure) {
+    for (wait, unrecorded_millis) in slow_commits(timeline, leader, tenure) {
         let explains_wait = |stall: &CommitStall| {
             stall.evidence == StallEvidence::NoMajority && wait.may_be_due_to(stall.extent())
         };
@@ -167,6 +181,7 @@ fn stalls_during_tenure(
         }
         stalls.push(CommitStall {
             spans: vec![span],
+            unrecorded_millis,
             conditions,
             evidence: StallEvidence::SlowCommit,
         });
@@ -175,12 +190,30 @@ fn stalls_during_tenure(
     stalls
 }
 
-/// The periods in which, according to the leader, a write waited to be committed.
-fn slow_commits(timeline: &Timeline<'_>, leader: u16, tenure: TimeSpan) -> Vec<TimeSpan> {
-    let reports =
-        timeline.node_events(leader).iter().filter(|event| event.is(LogEvent::SlowCommit));
-    let waits = reports.filter_map(|report| report.reported_span("seconds")?.intersection(tenure));
-    waits.filter(|wait| wait.duration_millis() >= MIN_STALL_MILLIS).collect()
+/// The periods in which, according to the leader, a write waited to be committed. Each comes with
+/// the duration of the [unrecorded waits](estimate_unrecorded_millis) before it.
+fn slow_commits(timeline: &Timeline<'_>, leader: u16, tenure: TimeSpan) -> Vec<(TimeSpan, i64)> {
+    let events = timeline.node_events(leader).iter().copied();
+    let reports: Vec<_> = events.filter(|event| event.is(LogEvent::SlowCommit)).collect();
+    let waits = reports.iter().enumerate().filter_map(|(index, report)| {
+        let wait = report.reported_span("seconds")?.intersection(tenure)?;
+        let repeats = report.u64_detail("repeated").unwrap_or_default();
+        Some((wait, estimate_unrecorded_millis(&reports[..index], wait, repeats)))
+    });
+    waits.filter(|(wait, _)| wait.duration_millis() >= MIN_STALL_MILLIS).collect()
+}
+
+/// Estimates how long writes waited between the previous report and `wait`, whose report counts
+/// `repeats` commits of a similar duration that the rate limit has kept out of the log.
+fn estimate_unrecorded_millis(earlier: &[TimedEvent<'_>], wait: TimeSpan, repeats: u64) -> i64 {
+    let mut recent =
+        earlier.iter().rev().take_while(|report| wait.end - report.at <= MAX_REPORT_GAP_MILLIS);
+    let Some(previous) = recent.next() else { return 0 };
+    let gap = TimeSpan { start: previous.at, end: wait.start };
+    // The first repeats of a series are recorded all the same.
+    let unrecorded = repeats.saturating_sub(recent.count() as u64);
+    let unrecorded = i64::try_from(unrecorded).unwrap_or(i64::MAX);
+    unrecorded.saturating_mul(wait.duration_millis()).min(gap.duration_millis())
 }
 
 /// The periods within `tenure` in which a follower stored no writes.
@@ -280,6 +313,7 @@ fn stalls_without_majority(faults: &[FollowerFault], tolerated_faults: usize) ->
             }
             _ => stalls.push(CommitStall {
                 spans: vec![TimeSpan { start, end }],
+                unrecorded_millis: 0,
                 conditions,
                 evidence: StallEvidence::NoMajority,
             }),
@@ -312,13 +346,16 @@ impl CommitStall {
         let downtime_millis = if extent.is_ongoing() {
             None
         } else {
-            Some(self.spans.iter().map(|span| span.duration_millis()).sum())
+            let recorded_millis: i64 = self.spans.iter().map(|span| span.duration_millis()).sum();
+            Some(recorded_millis + self.unrecorded_millis)
         };
         let verb = match self.evidence {
             StallEvidence::NoMajority => "stopped",
             StallEvidence::SlowCommit => "waited",
         };
-        let effect = match (downtime_millis.map(format_millis), self.spans.len()) {
+        let about = if self.unrecorded_millis > 0 { "about " } else { "" };
+        let duration = downtime_millis.map(|millis| format!("{about}{}", format_millis(millis)));
+        let effect = match (duration, self.spans.len()) {
             (None, _) => format!("Writes have been waiting since {time}"),
             (Some(duration), 1) => format!("Writes {verb} for {duration} from {time} on"),
             // "At least", because a node rate-limits repeated events.
@@ -339,6 +376,7 @@ impl CommitStall {
             leader: Some(leadership.leader),
             cause,
             writes_stopped_seconds: downtime_millis.map(Seconds::from_millis),
+            overload: None,
             sentences,
             span: extent,
         }

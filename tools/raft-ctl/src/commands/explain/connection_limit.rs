@@ -80,6 +80,7 @@ fn past_pause(first: &TimedEvent<'_>, last: &TimedEvent<'_>) -> WritePause {
         leader: Some(leader),
         cause: Cause::for_node(CauseCode::FullConnections, leader, message),
         writes_stopped_seconds: Some(Seconds::from_millis(span.duration_millis())),
+        overload: None,
         sentences,
         span,
     }
@@ -95,6 +96,7 @@ fn ongoing_pause(leader: u16, term: Option<u64>, since: i64) -> WritePause {
         leader: Some(leader),
         cause: Cause::for_node(CauseCode::FullConnections, leader, message),
         writes_stopped_seconds: None,
+        overload: None,
         sentences: vec![headline, CONNECTION_LIMIT_ADVICE.to_owned()],
         span: TimeSpan::ongoing_since(since),
     }

@@ -98,6 +98,7 @@ impl MemoryShortage {
             leader: leader_event.map(|event| event.node_id()),
             cause: cause.with_writes_stopped_at(self.span.start),
             writes_stopped_seconds: self.span.final_duration_millis().map(Seconds::from_millis),
+            overload: None,
             sentences,
             span: self.span,
         }

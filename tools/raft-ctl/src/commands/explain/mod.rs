@@ -8,8 +8,9 @@
 //!   using `transfer.rs`, `lost_contact.rs`, `silence.rs` and `departure.rs`. `election.rs`,
 //!   `votes.rs` and `election_delay.rs` describe how it went.
 //! - A [`WritePause`] without a leader change, caused by the leader itself (`write_pause.rs`), its
-//!   followers (`commit_stall.rs`), slow scripts (`slow_execution.rs`), the memory limit
-//!   (`memory_limit.rs`) or the connection limit (`connection_limit.rs`).
+//!   followers (`commit_stall.rs`), slow scripts (`slow_execution.rs`), too many writes
+//!   (`overload.rs`), the memory limit (`memory_limit.rs`) or the connection limit
+//!   (`connection_limit.rs`).
 //!
 //! Both use `node_fault.rs` for the faults of a single node, and `links.rs` for faults between two
 //! nodes. `identity.rs` determines whether a node still has the data of the member whose id it
@@ -33,6 +34,7 @@ mod links;
 mod lost_contact;
 mod memory_limit;
 mod node_fault;
+mod overload;
 mod ranking;
 mod remarks;
 mod silence;
@@ -280,11 +282,16 @@ fn explain_term(timeline: &Timeline<'_>, changes: &[LeaderChange<'_>], term: u64
 /// Combines `elections` with the write pauses from `since` onwards.
 fn explain_since(timeline: &Timeline<'_>, elections: Vec<Election>, since: i64) -> Explanation {
     let mut leader_pauses = write_pause::find_leader_pauses(timeline, &elections);
-    let slow_executions = slow_execution::find_pauses(timeline, since);
+    let overloads = overload::find_overloads(timeline);
+    let mut slow_executions = slow_execution::find_pauses(timeline, |delay| {
+        !overloads.iter().any(|overload| overload.explains(delay))
+    });
+    slow_executions.retain(|pause| pause.span.end > since);
     let known_incidents = commit_stall::KnownIncidents {
         elections: &elections,
         leader_pauses: &leader_pauses,
         slow_executions: &slow_executions,
+        overloads: &overloads,
     };
     let stalls = commit_stall::find_pauses(timeline, &known_incidents, since);
     // Earlier pauses were needed up to here, because they may explain a stall that ends after
@@ -292,9 +299,16 @@ fn explain_since(timeline: &Timeline<'_>, elections: Vec<Election>, since: i64) 
     leader_pauses.retain(|pause| pause.span.start >= since);
     let memory_pauses = memory_limit::find_pauses(timeline, since);
     let connection_pauses = connection_limit::find_pauses(timeline, since);
+    let overload_pauses: Vec<WritePause> = overloads
+        .iter()
+        .filter(|overload| overload.is_relevant(since, &elections))
+        .map(|overload| overload.to_pause(timeline))
+        .collect();
 
     let mut incidents: Vec<Incident> = elections.into_iter().map(Incident::Election).collect();
-    for pauses in [leader_pauses, slow_executions, stalls, memory_pauses, connection_pauses] {
+    for pauses in
+        [leader_pauses, slow_executions, stalls, overload_pauses, memory_pauses, connection_pauses]
+    {
         incidents.extend(pauses.into_iter().map(Incident::Pause));
     }
     incidents.sort_by_key(Incident::reported_time);

@@ -7,6 +7,7 @@ use raft_ctl_core::output::Seconds;
 use serde::Serialize;
 
 use super::Incident;
+use super::cause::CauseCode;
 use super::formatting::{format_millis, format_timestamp};
 
 /// A write outage of this length exceeds the default client timeout.
@@ -114,10 +115,12 @@ impl IncidentGroup {
         let first_time = format_timestamp(times.clone().min().unwrap_or_default());
         let last_time = format_timestamp(times.max().unwrap_or_default());
         let total_downtime = format_millis(total_downtime_millis(&self.incidents, all_incidents));
+        let is_overload = incidents[0].cause().code == CauseCode::WriteOverload;
+        let verb = if is_overload { "slowed" } else { "stopped" };
         let mut sentences = incidents[0].sentences().to_vec();
         sentences.push(format!(
             "That was the longest of {} such incidents from {first_time} to {last_time}, which \
-             stopped writes for {total_downtime} in all; --all lists them.",
+             {verb} writes for {total_downtime} in all; --all lists them.",
             incidents.len()
         ));
         vec![sentences]

@@ -34,12 +34,15 @@ struct SlowExecutionSeries<'a> {
     methods: BTreeSet<&'a str>,
 }
 
-/// Returns a pause for each series of slow executions that didn't end before `since`.
-pub(super) fn find_pauses(timeline: &Timeline<'_>, since: i64) -> Vec<WritePause> {
+/// Returns a pause for each series of slow executions whose periods `is_included` accepts.
+pub(super) fn find_pauses(
+    timeline: &Timeline<'_>,
+    is_included: impl Fn(TimeSpan) -> bool,
+) -> Vec<WritePause> {
     let mut all_series: Vec<SlowExecutionSeries<'_>> = Vec::new();
     for report in timeline.all_events().filter_map(SlowExecutionSeries::from_event) {
         // An execution is also slow if the whole process stalls, which is a separate incident.
-        if timeline.was_stalled(report.leader, report.span) {
+        if !is_included(report.span) || timeline.was_stalled(report.leader, report.span) {
             continue;
         }
         match all_series.last_mut() {
@@ -47,11 +50,7 @@ pub(super) fn find_pauses(timeline: &Timeline<'_>, since: i64) -> Vec<WritePause
             _ => all_series.push(report),
         }
     }
-    all_series
-        .iter()
-        .filter(|series| series.span.end > since)
-        .map(SlowExecutionSeries::to_pause)
-        .collect()
+    all_series.iter().map(SlowExecutionSeries::to_pause).collect()
 }
 
 impl<'a> SlowExecutionSeries<'a> {
@@ -148,6 +147,7 @@ impl<'a> SlowExecutionSeries<'a> {
             cause: Cause::for_node(code, self.leader, message)
                 .with_writes_stopped_at(self.span.start),
             writes_stopped_seconds: Some(Seconds::from_millis(self.busy_millis)),
+            overload: None,
             sentences: vec![headline, explanation],
             span: self.span,
         }

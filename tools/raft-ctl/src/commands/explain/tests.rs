@@ -5,6 +5,7 @@
 //! `event(node, second, (term, role), json)` builds an event at that second after 13:00.
 
 mod evidence;
+mod overload;
 mod priority;
 
 use std::collections::{BTreeMap, HashSet};

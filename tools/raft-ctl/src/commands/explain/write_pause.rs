@@ -9,6 +9,7 @@ use super::cause::Cause;
 use super::election::Election;
 use super::formatting::{format_millis, format_timestamp};
 use super::node_fault::{NodeFault, disk_full_span};
+use super::overload::OverloadSummary;
 use super::time_span::TimeSpan;
 use super::timeline::{TimedEvent, Timeline};
 
@@ -26,6 +27,8 @@ pub(super) struct WritePause {
     pub(super) cause: Cause,
     /// How long writes were delayed or rejected. `None` if the pause is ongoing.
     pub(super) writes_stopped_seconds: Option<Seconds>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) overload: Option<OverloadSummary>,
     /// The human-readable description. The first sentence states the cause.
     pub(super) sentences: Vec<String>,
     #[serde(skip)]
@@ -120,6 +123,7 @@ fn build_leader_pause(
         leader: Some(leader),
         cause,
         writes_stopped_seconds: span.final_duration_millis().map(Seconds::from_millis),
+        overload: None,
         sentences,
         // An ongoing span would seem to explain all later stalls.
         span: if span.is_ongoing() { TimeSpan::instant(span.start) } else { span },

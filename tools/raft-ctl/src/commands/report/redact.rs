@@ -80,6 +80,8 @@ pub(crate) fn redact_error(error: CliError) -> CliError {
 mod tests {
     use std::fs;
 
+    use raft_model::events::OverloadedResource;
+
     use super::*;
     use crate::commands::events::{ClusterEvents, test_event};
     use crate::commands::explain;
@@ -103,6 +105,21 @@ mod tests {
         ] {
             let redacted = redacted_event(fields);
             assert!(!redacted.contains("PLANTED") && redacted.contains("Number(77)"), "{redacted}");
+        }
+    }
+
+    #[test]
+    fn overload_events_are_quoted_in_full() {
+        for resource in OverloadedResource::ALL {
+            let fields = format!(r#""resource":"{resource}","seconds":2.5,"rejected":77"#);
+            let reason = resource.diagnosis();
+            for event in [
+                format!(r#""overloaded",{fields},"reason":"{reason}""#),
+                format!(r#""overload_ended",{fields}"#),
+            ] {
+                let redacted = redacted_event(&event);
+                assert!(!redacted.contains(REDACTED), "{redacted}");
+            }
         }
     }
 

@@ -37,14 +37,14 @@ impl ClusterEvents {
     }
 
     #[track_caller]
-    fn assert_mentions(&self, text: &str) -> &ClusterEvents {
+    pub(super) fn assert_mentions(&self, text: &str) -> &ClusterEvents {
         let output = self.output_lines().join("\n");
         assert!(output.contains(text), "{output}");
         self
     }
 
     #[track_caller]
-    fn assert_omits(&self, text: &str) -> &ClusterEvents {
+    pub(super) fn assert_omits(&self, text: &str) -> &ClusterEvents {
         let output = self.output_lines().join("\n");
         assert!(!output.contains(text), "{output}");
         self

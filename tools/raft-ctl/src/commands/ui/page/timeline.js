@@ -47,7 +47,10 @@ function item(group) {
 }
 
 /** Only what still stops writes is called an outage. @param {Outage} outage */
-function pill({ kind, severity }) {
+function pill({ kind, severity, cause }) {
+  if (cause.code === "write_overload") {
+    return html("span", { class: `pill ${severity === "minor" ? "minor" : "warn"}` }, "overload");
+  }
   const style = { ongoing: "bad", major: "warn", minor: "minor" }[severity];
   return html("span", { class: `pill ${style}` }, severity === "ongoing" ? "outage" : kind);
 }
