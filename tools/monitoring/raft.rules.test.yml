@@ -32,6 +32,7 @@ tests:
       - {eval_time: 60m, alertname: RaftBehind}
       - {eval_time: 60m, alertname: RaftLeaderChanges}
       - {eval_time: 60m, alertname: RaftWritesFail}
+      - {eval_time: 60m, alertname: RaftOverloaded}
       - {eval_time: 60m, alertname: RaftFewDescriptors}
       - {eval_time: 60m, alertname: RaftMemoryLow}
       - {eval_time: 60m, alertname: RaftCertificateEnds}
@@ -295,6 +296,23 @@ tests:
               summary: 'Node 3 has joined raft with an empty data directory.'
               description: 'Unless the node or its disk is new, check that its volume is mounted.'
       - {eval_time: 71m, alertname: RaftNodeStartedEmpty}
+
+  - name: a burst of writes passes, and a later overload outlasts its leader
+    interval: 1m
+    input_series:
+      - {series: 'raft_problem{job="raft", code="overloaded", node="1"}', values: '1 1 stale _x7 1x2 stale'}
+      - {series: 'raft_problem{job="raft", code="overloaded", node="2"}', values: '_x14 1x10 stale'}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: RaftOverloaded}
+      - eval_time: 16m
+        alertname: RaftOverloaded
+        exp_alerts:
+          - exp_labels: {job: raft, severity: warning}
+            exp_annotations:
+              summary: 'raft gets more writes than it can take.'
+              description: 'Writes are slow, and some may be rejected. "raft-ctl health" names the resource that is too slow.'
+      - {eval_time: 22m, alertname: RaftProblem}
+      - {eval_time: 28m, alertname: RaftOverloaded}
 
   - name: the archiver falls silent
     interval: 1m

@@ -54,7 +54,7 @@ groups:
           summary: 'Writes through the gate {{ $labels.instance }} fail.'
           description: 'Its page /readyz says why, and so does its answer to PING.'
       - alert: RaftProblem
-        expr: max by (job, code, node) (raft_problem{code!="no_leader", code!="archive_old", code!="entries_set_aside", code!~"out_of_sync|link_down"})
+        expr: max by (job, code, node) (raft_problem{code!="no_leader", code!="archive_old", code!="entries_set_aside", code!~"out_of_sync|link_down|overloaded"})
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -101,6 +101,14 @@ groups:
         annotations:
           summary: 'Writes to {{ $labels.job }} time out.'
           description: 'Their clients were told that the outcome is unknown.'
+      - alert: RaftOverloaded
+        # Neither a short break nor a new leader restarts the wait.
+        expr: max by (job) (max_over_time(raft_problem{code="overloaded"}[2m]))
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.job }} gets more writes than it can take.'
+          description: 'Writes are slow, and some may be rejected. "raft-ctl health" names the resource that is too slow.'
       - alert: RaftFewDescriptors
         expr: process_open_fds{job=~"raft.*"} / process_max_fds > 0.9
         for: 5m
