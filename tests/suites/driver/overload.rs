@@ -308,3 +308,23 @@ fn write_of_another_user_session_or_number_joins_nothing() {
         assert_eq!(last_index(&mut cluster, leader), index + new_entries);
     }
 }
+
+#[test]
+fn renewal_with_a_short_timeout_may_wait_its_turn() {
+    let (mut cluster, leader) = start_cluster();
+    // The log takes 200 ms for each large write, and so the window grows to 500 ms.
+    let run_slow_commit = |cluster: &mut Cluster| {
+        stall_followers(cluster, leader);
+        cluster.run_ms(200);
+        cluster.stalled_log_threads.clear();
+        cluster.run_ms(2);
+    };
+    cluster.send_as(OTHER, leader, 0, put("large", 200_000));
+    run_slow_commit(&mut cluster);
+    stall_followers(&mut cluster, leader);
+    cluster.send_as(OTHER, leader, 0, put("larger", 1 << 20));
+    cluster.run_ms(300);
+    let renewal = cluster.send(leader, 1000, put("k", 1));
+    run_slow_commit(&mut cluster);
+    assert_eq!(cluster.wait_for_outcome(renewal), "done");
+}

@@ -224,7 +224,7 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
             MAX_ENTRY_BYTES as u64..=16 * GIB,
         ),
         doc: "The maximum size of the entries that are waiting to be written to disk. Beyond it, \
-              the leader rejects writes as `busy`. It must be at least MaxBatchBytes.",
+              further writes wait. It must be at least MaxBatchBytes.",
     },
     KeySpec {
         name: "RecentBytes",

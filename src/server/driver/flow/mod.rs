@@ -265,13 +265,9 @@ impl FlowControl {
         }
     }
 
-    /// The time that a write needs after it has left the queue, with a margin.
-    fn time_needed(&self, now: Time) -> Duration {
-        2 * self.window.expected_latency(now)
-    }
-
     fn expiry_deadline(&self, now: Time) -> Option<Time> {
-        let remaining = self.earliest_expiry?.since(now).saturating_sub(self.time_needed(now));
+        let max_time_needed = 2 * self.window.expected_latency(now);
+        let remaining = self.earliest_expiry?.since(now).saturating_sub(max_time_needed);
         Some(self.next_search_at.max(now + remaining))
     }
 
@@ -305,9 +301,10 @@ impl FlowControl {
     }
 
     fn shed_expired(&mut self, now: Time, clients: &mut Clients, error: &RequestError) {
-        let applied_at = now + self.time_needed(now);
+        let latency = self.window.expected_latency(now);
         for (client, lane) in self.queue.flow_ids() {
-            let is_expired = |write: &WaitingWrite| write.expires_at() <= applied_at;
+            let is_expired =
+                |write: &WaitingWrite| write.expires_at() <= now + write.time_needed(latency);
             for WaitingWrite { waiter, .. } in self.queue.take_from((client, lane), is_expired) {
                 if clients.is_connected(client) {
                     self.record_shed(now, lane, &waiter);

@@ -6,6 +6,7 @@
 //! of them wait.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use bytes::Bytes;
 use raft_model::{Index, Time};
@@ -49,6 +50,13 @@ impl WaitingWrite {
 
     const fn memory_bytes(&self) -> usize {
         self.command.len() + WRITE_OVERHEAD_BYTES
+    }
+
+    /// The time to allow for the log, if that usually takes `latency`. The margin shrinks for a
+    /// short timeout, such as that of a lock's renewal, which must still be able to wait its turn.
+    pub(super) fn time_needed(&self, latency: Duration) -> Duration {
+        let timeout = self.waiter.deadline.since(self.waiter.received_at);
+        (timeout / 2).clamp(latency, 2 * latency)
     }
 
     /// A little before the deadline, so that the rejection reaches a client that still waits.
