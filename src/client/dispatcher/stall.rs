@@ -225,8 +225,10 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             DispatchState::Backoff { .. } => true,
             DispatchState::Connecting { .. } => {
                 // Don't switch if already connecting to that leader, possibly at another address.
+                // But an endpoint without an id is one at which the probe has reached the leader,
+                // whereas the address from a redirect may be private.
                 self.endpoint.address != leader.endpoint.address
-                    && self.endpoint.node != Some(leader.id)
+                    && (self.endpoint.node != Some(leader.id) || leader.endpoint.node.is_none())
             }
             DispatchState::Searching | DispatchState::Sending => {
                 // Only the old leader can still report the outcome of a request that can't be

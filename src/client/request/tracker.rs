@@ -390,7 +390,11 @@ impl RequestTracker {
         if let Some((_, reason)) = self.last_overload.take() {
             return reason;
         }
-        match self.last_result_at(&leader) {
+        // The leader may have been tried at another address than the hint's.
+        let is_at_leader = |attempt: &&Attempt| {
+            attempt.endpoint.address == leader.address || attempt.endpoint.node == leader.node
+        };
+        match self.attempts.iter().rfind(is_at_leader).map(|attempt| &attempt.result) {
             Some(AttemptResult::Silent) => RejectionReason::TimedOut(self.timeout),
             // The deadline passed before the leader could be tried.
             None if !self.has_fixed_endpoints => RejectionReason::TimedOut(self.timeout),

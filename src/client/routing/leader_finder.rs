@@ -29,6 +29,10 @@ pub struct LeaderFinder {
     stride: usize,
     /// The node to try next, ahead of the round-robin order.
     preferred: Option<Endpoint>,
+    /// The hinted leader's other address, which is tried if `preferred` can't be reached.
+    alternative: Option<Endpoint>,
+    /// The last node that responded at an address that isn't in `endpoints`.
+    last_unlisted: Option<Endpoint>,
     /// The term of the last hint that was followed.
     hint_term: Option<Term>,
     /// The number of nodes tried without success since the last backoff.
@@ -68,6 +72,8 @@ impl LeaderFinder {
             cursor: cursor as usize,
             stride: if is_backward { endpoint_count - 1 } else { 1 },
             preferred: None,
+            alternative: None,
+            last_unlisted: None,
             hint_term: None,
             attempts_in_round: 0,
             any_node_streak: 0,
@@ -76,7 +82,7 @@ impl LeaderFinder {
     }
 
     pub(crate) fn next_step(&mut self) -> FinderStep {
-        if let Some(endpoint) = self.preferred.take() {
+        if let Some(endpoint) = self.preferred.take().or_else(|| self.alternative.take()) {
             return FinderStep::Try(endpoint);
         }
         if self.attempts_in_round >= self.endpoints.len() {
@@ -89,15 +95,29 @@ impl LeaderFinder {
     }
 
     /// Records that the node isn't the leader, along with its leader hint, if any.
+    ///
+    /// A hint has the address at which the other nodes reach the leader, which may be private. So
+    /// the endpoint with the leader's id is tried first, and the hint's address only after it, in
+    /// case the endpoint is outdated.
     pub(crate) fn on_redirect(&mut self, hint: Option<(Term, Endpoint)>) {
         let Some((term, endpoint)) = hint else { return };
         if self.fixed || self.hint_term.is_some_and(|hint_term| term <= hint_term) {
             return;
         }
         self.hint_term = Some(term);
-        let configured =
-            self.endpoints.iter().find(|configured| configured.address == endpoint.address);
-        self.preferred = Some(configured.cloned().unwrap_or(endpoint));
+        let has_id = |listed: &&Endpoint| listed.node.is_some() && listed.node == endpoint.node;
+        let by_address = self.endpoints.iter().find(|listed| {
+            listed.address == endpoint.address
+                && listed.node.zip(endpoint.node).is_none_or(|(listed, hinted)| listed == hinted)
+        });
+        let by_id = by_address.filter(has_id).or_else(|| self.endpoints.iter().find(has_id));
+        let hinted = by_address.unwrap_or(&endpoint);
+        let (first, second) = match by_id.filter(|listed| listed.address != hinted.address) {
+            Some(listed) if self.last_unlisted.as_ref() == Some(hinted) => (hinted, Some(listed)),
+            Some(listed) => (listed, Some(hinted)),
+            None => (hinted, None),
+        };
+        (self.preferred, self.alternative) = (Some(first.clone()), second.cloned());
     }
 
     /// Records a successful response from `endpoint`, which stays the first choice.
@@ -112,7 +132,11 @@ impl LeaderFinder {
             self.endpoints.iter().position(|configured| configured.address == endpoint.address)
         {
             self.cursor = (index + self.stride) % self.endpoints.len();
+            self.last_unlisted.take_if(|unlisted| unlisted.node == endpoint.node);
+        } else if self.last_unlisted.as_ref() != Some(endpoint) {
+            self.last_unlisted = Some(endpoint.clone());
         }
+        self.alternative = None;
         self.hint_term = None;
         self.attempts_in_round = 0;
         self.backoff.reset();
@@ -130,7 +154,7 @@ impl LeaderFinder {
 
     /// Records that the preferred node has failed, so that the other nodes are tried first.
     pub(crate) fn on_failure(&mut self) {
-        self.preferred = None;
+        (self.preferred, self.alternative) = (None, None);
     }
 
     /// Retries an unreachable node without delay, because there is another route to it.
@@ -156,6 +180,8 @@ impl LeaderFinder {
 
 #[cfg(test)]
 mod tests {
+    use raft_model::NodeId;
+
     use super::*;
     use crate::routing::backoff::{INITIAL_BACKOFF, MAX_BACKOFF};
 
@@ -209,6 +235,51 @@ mod tests {
         finder.on_success(&endpoint(2));
         finder.on_failure();
         assert_eq!([3, 1, 2], [(); 3].map(|()| next_port(&mut finder)));
+    }
+
+    fn node_at(id: u16, port: u16) -> Endpoint {
+        Endpoint { node: NodeId::new(id), ..endpoint(port) }
+    }
+
+    /// Returns a finder for the nodes 1 to 3 at the ports 1 to 3, which was redirected to `hint`.
+    fn redirected_finder(hint: Endpoint) -> LeaderFinder {
+        let mut finder = LeaderFinder::new((1..=3).map(|id| node_at(id, id)).collect(), false, 0);
+        assert_eq!(next_port(&mut finder), 1);
+        finder.on_redirect(Some((Term(5), hint)));
+        finder
+    }
+
+    #[test]
+    fn hint_is_matched_by_node_id_before_its_address_is_tried() {
+        for (hint, ports) in [
+            (node_at(3, 33), [3, 33, 2]),
+            (node_at(3, 3), [3, 2, 3]),
+            (node_at(3, 1), [3, 1, 2]),
+            (node_at(4, 44), [44, 2, 3]),
+        ] {
+            let mut finder = redirected_finder(hint);
+            assert_eq!([(); 3].map(|()| next_port(&mut finder)), ports);
+        }
+    }
+
+    #[test]
+    fn private_address_is_not_tried_once_the_leader_was_reached() {
+        let mut finder = redirected_finder(node_at(3, 33));
+        assert_eq!(next_port(&mut finder), 3);
+        let mut rejected = finder.clone();
+        rejected.on_failure();
+        assert_eq!(next_port(&mut rejected), 2);
+        finder.on_success(&node_at(3, 3));
+        assert_eq!([(); 2].map(|()| next_port(&mut finder)), [3, 1]);
+    }
+
+    #[test]
+    fn outdated_endpoint_is_tried_last_once_the_hinted_address_has_worked() {
+        let mut finder = redirected_finder(node_at(3, 33));
+        finder.on_success(&node_at(3, 33));
+        finder.on_any_node_success(&node_at(1, 1));
+        finder.on_redirect(Some((Term(5), node_at(3, 33))));
+        assert_eq!([(); 2].map(|()| next_port(&mut finder)), [33, 3]);
     }
 
     #[test]

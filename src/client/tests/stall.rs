@@ -94,6 +94,19 @@ fn write_abandons_a_hanging_handshake() {
 }
 
 #[test]
+fn write_leaves_private_address_of_leader_that_the_probe_has_reached() {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    let private = endpoint(listener.local_addr().unwrap().port());
+    let probed = ProbedNode::start(2);
+    let mut client = probed.client(private.clone());
+    // Only the probe can lead away from this address.
+    let private = Endpoint { node: NodeId::new(2), ..private };
+    client.dispatcher.finder = LeaderFinder::new(vec![private], false, 0);
+    client.dispatcher.options.timeout = Duration::from_secs(60);
+    assert_eq!(client.put(b"k", b"v").unwrap().id.index, Index(2));
+}
+
+#[test]
 fn write_without_session_waits_for_the_old_leader() {
     let probed = ProbedNode::start(0);
     let old_leader = probed.start_slow_node(2, reply_to_write(1, &PUT_RESPONSE));

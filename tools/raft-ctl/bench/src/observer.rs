@@ -91,6 +91,13 @@ impl ClusterView {
         self.find_leader().map(|(endpoint, status)| (status.term, endpoint.clone()))
     }
 
+    /// The endpoint at which a node responds, if any.
+    pub(super) fn responding_endpoint(&self, id: NodeId) -> Option<Endpoint> {
+        let is_node =
+            |node: &&ObservedNode| node.status.is_some() && node.endpoint.node == Some(id);
+        self.nodes.iter().find(is_node).map(|node| node.endpoint.clone())
+    }
+
     /// Discards the changes recorded so far.
     pub(super) fn start_run(&mut self) {
         self.changes.clear();

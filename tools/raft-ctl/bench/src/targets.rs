@@ -80,9 +80,12 @@ impl<'a> TargetSelector<'a> {
 
     /// Records the leader to which a node has redirected.
     pub(super) fn on_leader_hint(&mut self, hint: &LeaderHint) {
-        if self.routing != RoutingPolicy::RoundRobin
-            && let Ok(endpoint) = Endpoint::parse(&hint.address)
-        {
+        if self.routing == RoutingPolicy::RoundRobin {
+            return;
+        }
+        // Behind NAT, the hint's address is private.
+        let known = self.cluster.observer.view().responding_endpoint(hint.id);
+        if let Some(endpoint) = known.or_else(|| Endpoint::parse(&hint.address).ok()) {
             self.update_leader(hint.term, Endpoint { node: Some(hint.id), ..endpoint });
         }
     }
