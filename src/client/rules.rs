@@ -13,7 +13,8 @@
 #[doc(hidden)]
 pub use super::compat::rules::*;
 pub use super::connection::channel::{Channel, ChannelEvent, HandshakeOptions};
-pub use super::connection::dial::{dial, resolve};
+pub use super::connection::dial::dial;
+pub use super::connection::resolver::resolve;
 pub use super::connection::{ConnectError, Connection, ConnectionLostError};
 pub use super::request::ClientRequest;
 pub use super::request::call::{Call, CallAction, CallEvent};

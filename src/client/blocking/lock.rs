@@ -124,7 +124,7 @@ impl Lock {
         let mut sent_at = Instant::now();
         // Reserve a quarter of the timeout for the cleanup below.
         let put_result = client.with_time_limit(total_timeout / 4 * 3, |client| {
-            client.open_session_for(session_name.as_bytes(), Some(ttl))?;
+            open_waiter_session(client, session_name.as_bytes(), ttl)?;
             sent_at = Instant::now();
             client.put_with_expiry(&key, value, ExpiryPolicy::Session)
         });
@@ -456,6 +456,22 @@ fn lock_lost_error() -> ClientError {
 
 fn time_until(deadline: Option<Instant>) -> Duration {
     deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()))
+}
+
+/// Opens a waiter's session. A slow DNS lookup can outlast the request timeout, which the TTL caps,
+/// so the request is then repeated while another one fits in the shared deadline.
+fn open_waiter_session(client: &mut Client, name: &[u8], ttl: Duration) -> Result<(), ClientError> {
+    loop {
+        let result = client.open_session_for(name, Some(ttl));
+        let Err(ClientError::Refused(rejection)) = &result else { return result };
+        let is_dns_failing = rejection.reason == RejectionReason::CannotConnect
+            && rejection.tried.iter().any(|attempt| attempt.result.is_lookup_failure());
+        let Options { timeout, patient, .. } = *client.options();
+        let remaining = client.deadline_after(timeout * 2).since(client.clock.now());
+        if !is_dns_failing || !patient || remaining <= timeout {
+            return result;
+        }
+    }
 }
 
 /// Returns 90% of `ttl`, to allow for clock drift.

@@ -1,12 +1,12 @@
 //! Resolves a host name and opens a TCP connection, both under a deadline.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr, TcpStream, ToSocketAddrs};
-use std::sync::mpsc;
-use std::thread;
+use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use raft_ops::config::Address;
+
+use super::resolver::{LOOKUP_FAILED, resolve};
 
 /// Connects to `address`. If that fails, returns the error of the last IP address that was tried.
 pub fn dial(address: &Address, deadline: Instant) -> io::Result<TcpStream> {
@@ -16,7 +16,7 @@ pub fn dial(address: &Address, deadline: Instant) -> io::Result<TcpStream> {
 /// Connects to the first address that accepts. Each address gets an equal share of the remaining
 /// time, so an unresponsive one leaves time for the others.
 fn connect(addresses: &[SocketAddr], deadline: Instant) -> io::Result<TcpStream> {
-    let mut last_error = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+    let mut last_error = io::Error::new(LOOKUP_FAILED, "the name has no address");
     for (address, untried_count) in addresses.iter().zip((1..=addresses.len() as u32).rev()) {
         match TcpStream::connect_timeout(address, time_until(deadline)? / untried_count) {
             Ok(stream) => {
@@ -27,26 +27,6 @@ fn connect(addresses: &[SocketAddr], deadline: Instant) -> io::Result<TcpStream>
         }
     }
     Err(last_error)
-}
-
-/// Resolves `address` to IP addresses, in the order in which to try them.
-///
-/// The system resolver has no timeout, so it runs on a separate thread, which exits when the lookup
-/// returns.
-pub fn resolve(address: &Address, deadline: Instant) -> io::Result<Vec<SocketAddr>> {
-    if let Ok(ip) = address.host.parse::<IpAddr>() {
-        return Ok(vec![SocketAddr::new(ip, address.port)]);
-    }
-    let (sender, receiver) = mpsc::channel();
-    let (host, port) = (address.host.clone(), address.port);
-    thread::Builder::new().name("name look-up".to_owned()).spawn(move || {
-        let result = (host.as_str(), port).to_socket_addrs().map(Iterator::collect);
-        // After the deadline, the receiver is gone.
-        let _ = sender.send(result);
-    })?;
-    receiver.recv_timeout(time_until(deadline)?).unwrap_or_else(|_| {
-        Err(io::Error::new(io::ErrorKind::TimedOut, "looking up the name timed out"))
-    })
 }
 
 /// The time until `deadline`, or an error if it has passed.

@@ -3,6 +3,7 @@
 
 pub(super) mod channel;
 pub(super) mod dial;
+pub(super) mod resolver;
 
 use std::io::{self, Read, Write};
 use std::mem::replace;

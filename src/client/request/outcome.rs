@@ -11,6 +11,7 @@ use raft_wire::released_text::reports_suspected_crash;
 use raft_wire::{HelloRejection, RejectionCause, RejectionCode, ReplyBody};
 
 use crate::Endpoint;
+use crate::connection::resolver::LOOKUP_FAILED;
 
 /// The decode error for a response that belongs to a different kind of request.
 pub(crate) const UNEXPECTED_RESPONSE: DecodeError =
@@ -199,7 +200,12 @@ pub struct RejectedError {
 
 impl fmt::Display for RejectedError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.reason.fmt(f)
+        match self.tried.iter().find(|attempt| attempt.result.is_lookup_failure()) {
+            Some(Attempt { result, .. }) if self.reason == RejectionReason::CannotConnect => {
+                write!(f, "no node could be reached ({result}); nothing was changed")
+            }
+            _ => self.reason.fmt(f),
+        }
     }
 }
 
@@ -321,7 +327,7 @@ pub enum AttemptResult {
     /// The node can't be reached.
     #[error("{}", format_unreachable(*.kind, .text))]
     Unreachable {
-        /// The kind of the I/O error.
+        /// The kind of the I/O error. `NotFound` means that the host name couldn't be resolved.
         kind: io::ErrorKind,
         /// The message of the I/O error.
         text: String,
@@ -350,6 +356,15 @@ pub enum AttemptResult {
     /// The node doesn't know whether the request took effect.
     #[error("{0}")]
     Unknown(String),
+}
+
+impl AttemptResult {
+    /// Whether the node's host name couldn't be resolved, so that the node may well be running.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_lookup_failure(&self) -> bool {
+        matches!(self, AttemptResult::Unreachable { kind: LOOKUP_FAILED, .. })
+    }
 }
 
 fn format_unreachable(kind: io::ErrorKind, text: &str) -> String {

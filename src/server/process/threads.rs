@@ -3,7 +3,7 @@
 //! machine, and one thread per DNS lookup, since a lookup may block for a long time.
 
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::process;
 use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
@@ -18,6 +18,9 @@ use rustix::time::{ClockId, clock_gettime};
 use crate::connections::connection::DialTarget;
 use crate::driver::{Job, JobReport};
 use crate::io_trait::{DiskWorkers, WorkerReport};
+
+/// How long a dial waits for the first answer about a host name. A later answer serves the next dial.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sends reports to the event loop and wakes it up.
 #[derive(Clone)]
@@ -156,10 +159,10 @@ pub(crate) fn resolve_address(
     if let Ok(host) = address.host.parse() {
         return Some(SocketAddr::new(host, address.port));
     }
-    let (host, port) = (address.host.clone(), address.port);
+    let (address, deadline) = (address.clone(), Instant::now() + LOOKUP_TIMEOUT);
     let thread_sender = report_sender.clone();
     let spawned = thread::Builder::new().name("raft-names".to_owned()).spawn(move || {
-        let addresses = (host.as_str(), port).to_socket_addrs().map(Iterator::collect);
+        let addresses = raft_client::resolve(&address, deadline);
         thread_sender.send(WorkerReport::Resolved(target, addresses));
     });
     if let Err(error) = spawned {

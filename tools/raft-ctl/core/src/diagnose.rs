@@ -27,6 +27,9 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The hint for authentication errors.
 const AUTH_HINT: &str = "see --ca, --cert and --token-file, and [Tls] in raft.ini";
 
+/// The hint for nodes that may be running, but whose host names couldn't be resolved.
+pub const DNS_HINT: &str = "check the host names and the name servers in /etc/resolv.conf; if DNS is slow, raise --timeout";
+
 const RETRY_HINT: &str = "try again; nothing was written";
 
 /// Converts a client error into a user-facing error.
@@ -64,14 +67,23 @@ fn connect_error(attempts: &[Attempt]) -> CliError {
     };
     let error = CliError::new(ErrorCode::CannotConnect, message);
     let error = if attempts.len() > 1 { error.details(format_attempts(attempts)) } else { error };
+    if has_lookup_failure(attempts) {
+        return error.hint(format!("{DNS_HINT}; nothing was written"));
+    }
     let pronoun = if attempts.len() > 1 { "them" } else { "it" };
     error.hint(format!(
         "start raft on {pronoun}, or see --config and --endpoints; nothing was written"
     ))
 }
 
+/// Whether the host name of any of these nodes couldn't be resolved.
+pub fn has_lookup_failure(attempts: &[Attempt]) -> bool {
+    attempts.iter().any(|attempt| attempt.result.is_lookup_failure())
+}
+
 /// Returns the hint to show when every node failed with one of `errors`.
-pub fn unreachable_hint<'a>(mut errors: impl Iterator<Item = &'a ClientError>) -> &'static str {
+pub fn unreachable_hint<'a>(errors: impl Iterator<Item = &'a ClientError>) -> &'static str {
+    let errors: Vec<&ClientError> = errors.collect();
     let is_auth_error = |error: &ClientError| match error {
         ClientError::Refused(rejection) => {
             matches!(
@@ -81,8 +93,10 @@ pub fn unreachable_hint<'a>(mut errors: impl Iterator<Item = &'a ClientError>) -
         }
         ClientError::Unknown(_) => false,
     };
-    if errors.any(is_auth_error) {
+    if errors.iter().copied().any(is_auth_error) {
         AUTH_HINT
+    } else if errors.iter().any(|error| has_lookup_failure(error.attempts())) {
+        DNS_HINT
     } else {
         "start raft on them, or see --config and --endpoints"
     }
@@ -138,8 +152,13 @@ pub fn no_leader_error(context: &Context) -> CliError {
         .collect();
     let mut reasons = statuses.iter().flat_map(|status| &status.reasons);
     let votes_missing = reasons.find(|reason| reason.has_code(HealthCode::VotesMissing));
+    let mut errors = responses.iter().filter_map(|(_, response)| response.as_ref().err());
+    let is_dns_failing = errors.any(|error| has_lookup_failure(error.attempts()));
     let hint = match (votes_missing, voters.has_quorum(), &unreachable_names[..]) {
         (Some(reason), ..) => reason.message.clone(),
+        (None, false, _) if is_dns_failing => {
+            format!("check that the other nodes are running; {DNS_HINT}")
+        }
         (None, false, [name]) => format!("start raft on node {name}, then `raft-ctl status`"),
         (None, false, [rest @ .., last]) => {
             format!("start raft on nodes {} or {last}, then `raft-ctl status`", rest.join(", "))

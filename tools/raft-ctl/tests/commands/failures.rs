@@ -143,7 +143,7 @@ fn unresolvable_leader_is_not_reported_as_election() {
     let leader = raft_model::MemberInfo { address: address.clone(), ..voter(9, 9, 1) };
     let cluster = FakeCluster::with_peers(NodeBehavior::Follower, &[leader]);
     let expected =
-        format!("node 9 leads, but can't be reached from here at {address}: failed to look");
+        format!("node 9 leads, but can't be reached from here at {address}: the DNS lookup");
     for line in ["put k v", "snapshot trigger", "wait --leader"] {
         let output = cluster.run_line(&format!("-t 2s {line}")).expect_code(4);
         assert!(
@@ -154,6 +154,18 @@ fn unresolvable_leader_is_not_reported_as_election() {
     }
     let status = cluster.run_line("status").stdout;
     assert!(status.contains("node 9 leads, unreachable"), "{status}");
+}
+
+#[test]
+fn unresolvable_endpoint_is_blamed_on_dns() {
+    // As above, the lookup fails without querying a server.
+    let host = format!("{}.invalid", "x".repeat(64));
+    for line in ["put k v", "status", "ping"] {
+        let output = raft_ctl(&split_args(&format!("-e {host}:3111 -t 1s {line}")), b"");
+        let stderr = output.expect_code(3).stderr;
+        assert!(stderr.contains(&format!("the DNS lookup of {host} failed")), "{stderr}");
+        assert!(stderr.contains("name servers") && !stderr.contains("start raft"), "{stderr}");
+    }
 }
 
 #[test]

@@ -31,6 +31,9 @@ const STALL_GRACE_PERIOD: Duration = Duration::from_secs(60);
 pub(crate) enum HealthError {
     #[error("the gate can't reach any node")]
     NodesUnreachable,
+    /// Like `NodesUnreachable`, with the error of a node's host name.
+    #[error("the gate can't reach any node: {0}")]
+    LookupFailed(String),
     #[error("the gate finds no leader that a majority follows")]
     NoLeader,
     #[error("the gate reaches a follower, but not its leader at {0}")]
@@ -59,7 +62,13 @@ impl HealthError {
             return HealthError::NoResponse(error.to_string());
         };
         match rejection.reason {
-            RejectionReason::CannotConnect => HealthError::NodesUnreachable,
+            RejectionReason::CannotConnect => {
+                let mut results = rejection.tried.iter().map(|attempt| &attempt.result);
+                match results.find(|result| result.is_lookup_failure()) {
+                    Some(result) => HealthError::LookupFailed(result.to_string()),
+                    None => HealthError::NodesUnreachable,
+                }
+            }
             RejectionReason::TimedOut(_) => HealthError::NoResponse(error.to_string()),
             RejectionReason::NoLeader => {
                 // If a node still reports a leader, the fault lies between the gate and that
@@ -142,9 +151,11 @@ impl ClusterHealth {
     /// Whether a request would only wait for its timeout. A follower can serve a read, even if the
     /// gate can't reach its leader.
     pub(crate) fn is_isolated(&self, is_write: bool) -> bool {
-        use HealthError::{LeaderUnreachable, NoLeader, NoResponse, NodesUnreachable};
+        use HealthError::{
+            LeaderUnreachable, LookupFailed, NoLeader, NoResponse, NodesUnreachable,
+        };
         match self.check_leader_contact() {
-            Err(NodesUnreachable | NoLeader | NoResponse(_)) => true,
+            Err(NodesUnreachable | LookupFailed(_) | NoLeader | NoResponse(_)) => true,
             Err(LeaderUnreachable(_)) => is_write,
             _ => false,
         }

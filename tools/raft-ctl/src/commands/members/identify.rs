@@ -8,7 +8,7 @@ use raft_client::{AttemptResult, Client, ClientError, Endpoint, RejectionReason,
 use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::commands::cluster_status::LEADER_POLL_INTERVAL;
 use raft_ctl_core::context::Context;
-use raft_ctl_core::diagnose::short_reason;
+use raft_ctl_core::diagnose::{DNS_HINT, has_lookup_failure, short_reason};
 use raft_ctl_core::error::CliError;
 use raft_model::{Member, MemberInfo};
 use raft_ops::config::Address;
@@ -128,6 +128,9 @@ fn no_response_error(
         _ => connect_error("the new node doesn't respond".to_owned())
             .details(failures.iter().map(format_failure)),
     };
+    if failures.iter().any(|(_, client_error)| has_lookup_failure(client_error.attempts())) {
+        return error.hint(format!("{DNS_HINT}; nothing was changed"));
+    }
     error.hint(start_hint(addresses, leader))
 }
 

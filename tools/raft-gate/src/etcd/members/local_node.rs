@@ -6,17 +6,16 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use raft_client::{AsyncClient, ClientRequest, Endpoint, Options};
+use raft_client::{AsyncClient, ClientRequest, Endpoint, Options, resolve};
 use raft_commands::etcd::error::{Code, EtcdError};
 use raft_model::events::HealthCode;
 use raft_model::{MemberInfo, NodeId};
 use raft_state::kv::UserQuery;
 use raft_wire::{Consistency, HealthReason, ReplyBody, StatusReply};
-use tokio::net::lookup_host;
-use tokio::time::timeout;
+use tokio::task::spawn_blocking;
 
 use super::{CallContext, GateMember, host};
 use crate::etcd::upstream::Upstream;
@@ -143,10 +142,14 @@ pub(super) fn node_for_gate<'a>(
 
 /// Whether `host:port` is an address of this host.
 async fn is_local_address(address: &str) -> bool {
-    let Ok(Ok(mut resolved)) = timeout(LOOKUP_TIMEOUT, lookup_host(address)).await else {
+    let Ok(Endpoint { address, .. }) = Endpoint::parse(address) else { return false };
+    let deadline = Instant::now() + LOOKUP_TIMEOUT;
+    let Ok(Ok(resolved)) = spawn_blocking(move || resolve(&address, deadline)).await else {
         return false;
     };
-    resolved.any(|target| target.ip().is_loopback() || source_ip(target) == Some(target.ip()))
+    resolved
+        .into_iter()
+        .any(|target| target.ip().is_loopback() || source_ip(target) == Some(target.ip()))
 }
 
 /// Returns the source address that the kernel would use to reach `target`. Nothing is sent. Binding
