@@ -6,7 +6,7 @@
 
 use std::fmt;
 use std::io::{self, Read, Write};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use raft_model::{LogTime, Time};
@@ -68,9 +68,20 @@ pub trait Io {
     /// [`WorkerReport::Resolved`].
     fn resolve(&mut self, target: DialTarget, address: &Address) -> Option<SocketAddr>;
 
-    /// Starts connecting. The connection is dropped if sent data stays unacknowledged for
-    /// `ack_timeout`.
-    fn connect(&mut self, address: SocketAddr, ack_timeout: Duration) -> io::Result<Self::Stream>;
+    /// The address of this node from which it can dial `remote`, if the kernel would choose another
+    /// source. `advertised` is the node's `Host` and `Port`.
+    fn own_source_ip(&mut self, _advertised: &Address, _remote: SocketAddr) -> Option<IpAddr> {
+        None
+    }
+
+    /// Starts connecting, from `source` if given. The connection is dropped if sent data stays
+    /// unacknowledged for `ack_timeout`.
+    fn connect(
+        &mut self,
+        address: SocketAddr,
+        source: Option<IpAddr>,
+        ack_timeout: Duration,
+    ) -> io::Result<Self::Stream>;
 
     /// Whether a pending outbound connection has been established.
     fn is_connected(&mut self, stream: &Self::Stream) -> io::Result<bool>;

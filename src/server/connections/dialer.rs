@@ -5,13 +5,14 @@
 //! wait for the attempt in flight.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use raft_model::{Index, Time};
 use raft_ops::config::Address;
 
 use super::connection::{ConnectionId, DialTarget};
+use super::source::{Source, SourceSelector};
 
 /// The backoff after the first failed dial. Each further failure doubles it.
 const MIN_BACKOFF: Duration = Duration::from_millis(50);
@@ -71,6 +72,7 @@ struct TargetState {
     /// The earliest time for the next urgent dial.
     next_urgent_at: Time,
     observed_dial: Option<ObservedDial>,
+    source: SourceSelector,
 }
 
 /// A scheduled dial to the address at which another member sees the peer.
@@ -159,6 +161,7 @@ impl Dialer {
             last_good_address: None,
             next_urgent_at: Time::ZERO,
             observed_dial: None,
+            source: SourceSelector::default(),
         });
         if state.addresses.get(&source) == Some(address) {
             return;
@@ -248,6 +251,43 @@ impl Dialer {
         }
     }
 
+    /// Records that the host name couldn't be resolved, so that the next dial uses the address that
+    /// last worked. Returns false if a dial to an observed address has superseded the lookup.
+    pub(crate) fn on_unresolved(&mut self, target: DialTarget) -> bool {
+        let state = self.targets.get_mut(&target);
+        let Some(state) = state.filter(|state| state.phase == DialPhase::Resolving) else {
+            return false;
+        };
+        state.resolved_addresses = Vec::from_iter(state.last_good_address);
+        true
+    }
+
+    /// Chooses the local address for a dial to `remote`. `own_ip` is the node's own address, if the
+    /// kernel would choose another. `None` leaves the choice to the kernel.
+    pub(crate) fn choose_source(
+        &mut self,
+        target: DialTarget,
+        remote: SocketAddr,
+        own_ip: Option<IpAddr>,
+    ) -> Option<IpAddr> {
+        let source = self.targets.get_mut(&target)?.source.start_dial(remote, own_ip.is_some());
+        own_ip.filter(|_| source == Source::Own)
+    }
+
+    /// Records that a node has replied to the hello on `connection`, if only to reject it.
+    pub(crate) fn on_reply(&mut self, target: DialTarget, connection: ConnectionId) {
+        if let Some(state) = self.targets.get_mut(&target)
+            && state.phase == DialPhase::Dialed(connection)
+        {
+            state.source.on_reply();
+        }
+    }
+
+    /// Records that a dial was refused. Returns false if its source address may be the reason.
+    pub(crate) fn on_refused(&mut self, target: DialTarget) -> bool {
+        self.targets.get_mut(&target).is_none_or(|state| state.source.on_refused())
+    }
+
     /// Takes the next IP address to dial, if one is known. The remaining ones are tried if the dial
     /// fails.
     pub(crate) fn pop_resolved_address(&mut self, target: DialTarget) -> Option<SocketAddr> {
@@ -307,6 +347,12 @@ impl Dialer {
     pub(crate) fn on_failed(&mut self, target: DialTarget, now: Time) {
         let jitter = self.next_jitter();
         let Some(state) = self.targets.get_mut(&target) else { return };
+        if let Some(address) = state.source.on_failed() {
+            // The same address is dialed from the other source, without a backoff.
+            state.resolved_addresses.insert(0, address);
+            state.phase = DialPhase::Scheduled(now);
+            return;
+        }
         // Wait between `backoff / 2` and `backoff`, so that nodes that were disconnected together
         // don't redial in lockstep.
         let delay = state.backoff / 2 + state.backoff.mul_f64(jitter / 2.0);
@@ -437,6 +483,33 @@ mod tests {
         assert_eq!(dialer.pop_resolved_address(target), Some(addresses[0]));
         assert_eq!(dialer.pop_resolved_address(target), Some(addresses[1]));
         assert_eq!(dialer.pop_resolved_address(target), None);
+    }
+
+    #[test]
+    fn last_good_address_is_dialed_if_the_name_does_not_resolve() {
+        let (mut dialer, target) = dialer_with_target();
+        let address = SocketAddr::from(([127, 0, 0, 2], 3111));
+        dialer.on_dialed(target, ConnectionId(1));
+        dialer.on_accepted(target, address);
+        assert!(!dialer.on_unresolved(target), "a late failure must not affect the connection");
+        dialer.on_closed(ConnectionId(1), Time::ZERO);
+        dialer.on_resolving(target);
+        assert!(dialer.on_unresolved(target));
+        dialer.on_failed(target, Time::ZERO);
+        assert_eq!(dialer.pop_resolved_address(target), Some(address));
+    }
+
+    #[test]
+    fn failed_dial_from_own_address_is_repeated_without_backoff() {
+        let (mut dialer, target) = dialer_with_target();
+        let (remote, own_ip) = (SocketAddr::from(([10, 0, 0, 2], 3111)), "10.0.0.1".parse().ok());
+        for (source, retry) in [(own_ip, Some(remote)), (None, None), (own_ip, Some(remote))] {
+            assert_eq!(dialer.choose_source(target, remote, own_ip), source);
+            dialer.on_dialed(target, ConnectionId(1));
+            dialer.on_closed(ConnectionId(1), Time::ZERO);
+            assert_eq!(dialer.ready_target(Time::ZERO).is_some(), retry.is_some());
+            assert_eq!(dialer.pop_resolved_address(target), retry);
+        }
     }
 
     #[test]

@@ -7,4 +7,5 @@ pub(super) mod handshake;
 pub(super) mod links;
 pub(super) mod send_queue;
 pub(super) mod sockets;
+pub(super) mod source;
 pub(super) mod transport;

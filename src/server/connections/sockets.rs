@@ -1,13 +1,14 @@
 //! TCP socket setup: name resolution, binding, connecting and socket options.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use mio::net::{TcpListener, TcpStream};
 use raft_ops::config::Address;
+use rustix::io::Errno;
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 
 /// How many connections the kernel queues until they are accepted.
@@ -162,9 +163,57 @@ fn resolve(address: &Address) -> io::Result<Vec<SocketAddr>> {
     }
 }
 
-/// Starts connecting. The socket becomes writable when the attempt succeeds or fails.
-pub(crate) fn connect(address: SocketAddr, ack_timeout: Duration) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect(address)?;
+/// Returns an address of this node from which `remote` can be dialed, unless the kernel would
+/// choose one anyway. A node that listens on a wildcard address uses those of its `advertised` host.
+pub(crate) fn own_source_ip(
+    listeners: &[TcpListener],
+    advertised: &Address,
+    remote: SocketAddr,
+) -> Option<IpAddr> {
+    // A connection within this host crosses no network.
+    if remote.ip().is_loopback() {
+        return None;
+    }
+    let mut own: Vec<SocketAddr> = listeners.iter().flat_map(TcpListener::local_addr).collect();
+    if own.iter().any(|address| address.ip().is_unspecified()) {
+        // This deadline never blocks. The answer of a new lookup serves the next dial.
+        own = raft_client::resolve(advertised, Instant::now()).ok()?;
+    }
+    let any_ip: IpAddr =
+        if remote.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let kernel_ip = routed_source_ip(any_ip, remote);
+    let mut own_ips = own.iter().map(SocketAddr::ip).filter(|ip| !ip.is_loopback());
+    if own_ips.clone().any(|ip| Some(ip) == kernel_ip) {
+        return None;
+    }
+    own_ips.find(|ip| ip.is_ipv4() == remote.is_ipv4() && routed_source_ip(*ip, remote).is_some())
+}
+
+/// The source address of packets to `remote` from a socket that is bound to `local`. `None` if
+/// `local` doesn't belong to this host, as behind NAT, or if there is no route. Nothing is sent.
+fn routed_source_ip(local: IpAddr, remote: SocketAddr) -> Option<IpAddr> {
+    let socket = UdpSocket::bind((local, 0)).ok()?;
+    socket.connect(remote).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
+
+/// Starts connecting, from `source` if given. The socket becomes writable when the attempt succeeds
+/// or fails.
+pub(crate) fn connect(
+    address: SocketAddr,
+    source: Option<IpAddr>,
+    ack_timeout: Duration,
+) -> io::Result<TcpStream> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+    socket.set_nonblocking(true)?;
+    if let Some(source) = source {
+        socket.bind(&SocketAddr::new(source, 0).into())?;
+    }
+    match socket.connect(&address.into()) {
+        Err(error) if Errno::from_io_error(&error) != Some(Errno::INPROGRESS) => return Err(error),
+        _ => {}
+    }
+    let stream = TcpStream::from_std(socket.into());
     configure_stream(&stream, ack_timeout)?;
     Ok(stream)
 }
@@ -201,6 +250,15 @@ mod tests {
         for (_, address) in &listeners {
             TcpStream::connect(address).expect("the socket is listening");
         }
+    }
+
+    #[test]
+    fn connects_from_the_given_source() {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let source = IpAddr::from([127, 0, 0, 2]);
+        let _stream =
+            connect(listener.local_addr().unwrap(), Some(source), Duration::ZERO).unwrap();
+        assert_eq!(listener.accept().unwrap().1.ip(), source);
     }
 
     #[test]

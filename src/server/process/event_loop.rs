@@ -3,7 +3,7 @@
 use std::env;
 use std::fs::File;
 use std::io;
-use std::net::{Shutdown, SocketAddr};
+use std::net::{IpAddr, Shutdown, SocketAddr};
 use std::os::unix::fs::FileExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
@@ -455,8 +455,17 @@ impl Io for SystemIo {
         resolve_address(target, address, &self.report_sender)
     }
 
-    fn connect(&mut self, address: SocketAddr, ack_timeout: Duration) -> io::Result<TcpStream> {
-        sockets::connect(address, ack_timeout)
+    fn own_source_ip(&mut self, advertised: &Address, remote: SocketAddr) -> Option<IpAddr> {
+        sockets::own_source_ip(&self.listeners, advertised, remote)
+    }
+
+    fn connect(
+        &mut self,
+        address: SocketAddr,
+        source: Option<IpAddr>,
+        ack_timeout: Duration,
+    ) -> io::Result<TcpStream> {
+        sockets::connect(address, source, ack_timeout)
     }
 
     fn is_connected(&mut self, stream: &TcpStream) -> io::Result<bool> {

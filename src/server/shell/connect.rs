@@ -5,8 +5,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use log::Level;
+use raft_model::events::CloseReason;
 use raft_model::{Member, NodeId};
 use raft_ops::config::Address;
+use rustix::io::Errno;
 
 use super::parts::listener::MAX_ACCEPTS_PER_ITERATION;
 use super::parts::phase::NodePhase;
@@ -120,8 +122,11 @@ impl<I: Io> Server<I> {
             self.io.resolve(target, &address)
         });
         let Some(socket_addr) = socket_addr else { return };
+        let advertised = self.handshaker.local_node().address.parse().ok();
+        let own_ip = advertised.and_then(|own| self.io.own_source_ip(&own, socket_addr));
+        let source = self.dialer.choose_source(target, socket_addr, own_ip);
         let ack_timeout = self.settings.ack_timeout();
-        match self.io.connect(socket_addr, ack_timeout) {
+        match self.io.connect(socket_addr, source, ack_timeout) {
             Ok(stream) => {
                 let connection = Connection::outbound(stream, socket_addr, target, self.now);
                 if let Some(id) = self.register_connection(connection) {
@@ -133,6 +138,29 @@ impl<I: Io> Server<I> {
                 self.detect_closed_port(target, socket_addr, &error);
             }
         }
+    }
+
+    /// Handles the result of resolving a target's host name.
+    pub(super) fn on_resolved(&mut self, target: DialTarget, result: io::Result<Vec<SocketAddr>>) {
+        match result {
+            Ok(addresses) => self.dialer.on_resolved(target, addresses, self.now),
+            Err(error) => {
+                if self.dialer.on_unresolved(target) {
+                    self.on_dial_failed(target, &error.to_string());
+                }
+            }
+        }
+    }
+
+    /// Closes a connection whose handshake isn't complete after [`HANDSHAKE_TIMEOUT`].
+    pub(super) fn on_handshake_timeout(&mut self, id: ConnectionId) {
+        let Some(connection) = self.connections.get(id) else { return };
+        let ConnectionStage::Connecting(_) = connection.stage else {
+            return self.close(id, CloseReason::HandshakeTimeout.as_str());
+        };
+        // Released versions of raft-ctl recognize an unreachable node by the OS error.
+        let (seconds, error) = (HANDSHAKE_TIMEOUT.as_secs(), io::Error::from(Errno::TIMEDOUT));
+        self.close(id, &format!("no TCP connection within {seconds} s: {error}"));
     }
 
     /// Called when the last connection to `member` has closed. If the member is the leader, an
@@ -152,7 +180,8 @@ impl<I: Io> Server<I> {
         remote: SocketAddr,
         error: &io::Error,
     ) {
-        let is_closed = error.kind() == io::ErrorKind::ConnectionRefused;
+        let is_closed =
+            error.kind() == io::ErrorKind::ConnectionRefused && self.dialer.on_refused(target);
         let Some(node) = target.node_id().filter(|_| is_closed) else { return };
         // Rollback protection stops waiting for a member whose port is closed. That requires a
         // literal IP address, since a host name may still resolve to the node's previous address.

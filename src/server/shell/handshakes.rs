@@ -326,6 +326,7 @@ impl<I: Io> Server<I> {
         target: DialTarget,
         reply: &HelloReply,
     ) -> Result<(), ExitReason> {
+        self.dialer.on_reply(target, id);
         if self.stop_awaiting_non_member(target)
             && self.shares_history(id, &reply.party)
             && self.authenticator(id).authenticate_outbound(reply.party.member).is_ok()

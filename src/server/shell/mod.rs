@@ -35,7 +35,6 @@ mod teardown;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use raft_client::tls::Credentials;
-use raft_model::events::CloseReason;
 use raft_model::{NodeId, StartNumber, Time};
 use raft_ops::config::{Config, StorageClass};
 
@@ -326,13 +325,7 @@ impl<I: Io> Server<I> {
             WorkerReport::SnapshotJob(report) => {
                 self.notify_driver(DriverInput::SnapshotJobDone(report))
             }
-            WorkerReport::Resolved(target, resolved) => match resolved {
-                Ok(addresses) if !addresses.is_empty() => {
-                    self.dialer.on_resolved(target, addresses, self.now);
-                }
-                Ok(_) => self.on_dial_failed(target, "the host name has no address"),
-                Err(error) => self.on_dial_failed(target, &error.to_string()),
-            },
+            WorkerReport::Resolved(target, resolved) => self.on_resolved(target, resolved),
         }
         Ok(())
     }
@@ -341,9 +334,7 @@ impl<I: Io> Server<I> {
     fn handle_timeouts(&mut self) -> Result<(), ExitReason> {
         while let Some(timer) = self.deadlines.pop_expired(self.now) {
             match timer {
-                TimerKind::Handshake(id) => {
-                    self.close(id, CloseReason::HandshakeTimeout.as_str());
-                }
+                TimerKind::Handshake(id) => self.on_handshake_timeout(id),
                 TimerKind::Closing(id) => {
                     self.close(id, "the other side didn't read the last frames")
                 }

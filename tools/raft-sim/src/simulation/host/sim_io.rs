@@ -6,7 +6,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -185,7 +185,12 @@ impl Io for SimIo {
         Some(SocketAddr::new(host, address.port))
     }
 
-    fn connect(&mut self, address: SocketAddr, ack_timeout: Duration) -> io::Result<SimStream> {
+    fn connect(
+        &mut self,
+        address: SocketAddr,
+        _: Option<IpAddr>,
+        ack_timeout: Duration,
+    ) -> io::Result<SimStream> {
         let owner = SocketOwner::Host(self.host_id);
         let ack_timeout = ack_timeout.as_nanos() as u64;
         let stream = SimStream::dial(&self.network, owner, to_address_index(address), ack_timeout);
