@@ -7,5 +7,6 @@ mod exits;
 mod huge_pages;
 mod long_run;
 mod memory;
+mod networks;
 mod reload;
 pub(crate) mod scripts;

@@ -1,0 +1,228 @@
+"""Runs three nodes on a network with a fault. It needs root.
+
+    python3 tests/suites/processes/node/networks.py target/debug SCENARIO
+
+Each node has a network namespace, and the clients and name servers share another. They reach no
+other host, and leave no process behind.
+"""
+
+import os
+import select
+import socket
+import struct
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+DEADLINE_SECONDS = 60
+NODES = (1, 2, 3)
+PORT = 3111
+NAME_SERVER, DEAD_NAME_SERVER = "10.0.0.100", "10.0.0.101"
+
+processes: list[subprocess.Popen[bytes]] = []
+
+
+def sh(command: str) -> None:
+    subprocess.run(["sh", "-ec", command], check=True)
+
+
+def wait_until(what: str, condition: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + DEADLINE_SECONDS
+    while not condition():
+        assert time.monotonic() < deadline, f"timed out waiting for {what}"
+        time.sleep(0.05)
+
+
+class NameServer:
+    """Resolves nodeN.test to 10.0.0.N, or fails every query while `is_down` is set."""
+
+    def __init__(self) -> None:
+        self.is_down = False
+        self.socket = socket.socket(type=socket.SOCK_DGRAM)
+        self.socket.bind((NAME_SERVER, 53))
+        threading.Thread(target=self.serve, daemon=True).start()
+
+    def serve(self) -> None:
+        while True:
+            query, client = self.socket.recvfrom(512)
+            question = query[12 : query.index(0, 12) + 5]
+            answer = b""
+            if question.startswith(b"\5node") and question.endswith(b"\0\1\0\1"):
+                address = bytes([10, 0, 0, int(question[5:6])])
+                answer = struct.pack("!HHHIH", 0xC00C, 1, 1, 0, 4) + address
+            flags, answer = (0x8182, b"") if self.is_down else (0x8180, answer)
+            header = query[:2] + struct.pack("!5H", flags, 1, bool(answer), 0, 0)
+            self.socket.sendto(header + question + answer, client)
+
+
+def create_hosts(*addresses: str) -> None:
+    """In `addresses`, {} is the node's id. The kernel prefers the first as a source."""
+    Path("resolv.conf").write_text(f"nameserver {NAME_SERVER}\n")
+    Path("nsswitch.conf").write_text("hosts: dns\n")
+    sh(f"""mount -t tmpfs tmpfs /run
+        target=$(readlink -m /etc/resolv.conf)
+        case $target in /run/*) install -D /dev/null $target; esac
+        mount --bind resolv.conf /etc/resolv.conf
+        mount --bind nsswitch.conf /etc/nsswitch.conf
+        ip link set lo up
+        ip link add switch up address 02:00:00:00:00:01 type bridge
+        ip address add {NAME_SERVER}/24 dev switch""")
+    for node in NODES:
+        sh(f"""ip netns add host{node}
+            ip link add port{node} up master switch type veth peer name eth0 netns host{node}
+            ip -n host{node} link set eth0 up
+            ip -n host{node} link set lo up""")
+        for address in addresses:
+            sh(f"ip -n host{node} address add {address.format(node)}/24 dev eth0")
+
+
+def write_config(host: str, extra: str = "", file: str = "raft.ini") -> None:
+    text = f"[Cluster]\nDataDirectory = {tempfile.mkdtemp(dir='.')}\nNodeCount = 3\n[Nodes]\n"
+    text += "".join(f"Node{node} = N{node}\n" for node in NODES)
+    for node in NODES:
+        text += f"[Node.N{node}]\nHost = {host.format(node)}\nPort = {PORT}\n{extra}\n"
+    Path(file).write_text(text)
+
+
+def start(name: str, command: str) -> None:
+    with Path(f"{name}.log").open("w") as log:
+        processes.append(subprocess.Popen(command.split(), stdout=log, stderr=log))
+
+
+def start_nodes() -> None:
+    while processes:
+        processes[-1].kill()
+        processes.pop().wait()
+    for node in NODES:
+        start(f"node{node}", f"ip netns exec host{node} raft -n {node}")
+
+
+def ctl(arguments: str) -> subprocess.CompletedProcess[str]:
+    command = ["raft-ctl", *arguments.split()]
+    return subprocess.run(command, capture_output=True, text=True, check=False)
+
+
+def wait_for_write(options: str = "") -> None:
+    wait_until("a write", lambda: ctl(f"{options} put k v").returncode == 0)
+
+
+def gate_accepts_write() -> bool:
+    try:
+        with socket.create_connection(("127.0.0.1", 6379), DEADLINE_SECONDS) as gate:
+            gate.sendall(b"SET k v\r\n")
+            return gate.recv(512) == b"+OK\r\n"
+    except ConnectionError:
+        return False
+
+
+def slow_dns() -> None:
+    create_hosts("10.0.0.{}")
+    NameServer()
+    write_config("node{}.test")
+    start_nodes()
+    wait_for_write()
+    sh(f"ip address add {DEAD_NAME_SERVER}/24 dev switch")
+    with socket.socket(type=socket.SOCK_DGRAM) as dead:
+        dead.bind((DEAD_NAME_SERVER, 53))
+        servers = f"nameserver {DEAD_NAME_SERVER}\nnameserver {NAME_SERVER}\n"
+        Path("resolv.conf").write_text(servers + "options timeout:3\n")
+        start("gate", "raft-gate")
+        put = ctl(f"-t {DEADLINE_SECONDS}s put k v")
+        assert put.returncode == 0, put.stderr
+        wait_until("the gate", gate_accepts_write)
+        # A third of the TTL is the timeout of each request, and is shorter than a lookup.
+        lock = ctl(f"-t {DEADLINE_SECONDS}s lock --ttl 8s name -- true")
+        assert lock.returncode == 0, lock.stderr
+        error = ctl("-t 1s put k v").stderr
+        assert "the DNS lookup of node" in error, error
+        assert "start raft" not in error, error
+
+
+def dns_down() -> None:
+    create_hosts("10.0.0.{}")
+    name_server = NameServer()
+    write_config("node{}.test")
+    write_config("10.0.0.{}", file="addresses.ini")
+    start_nodes()
+    start("gate", "raft-gate")
+    wait_until("the gate", gate_accepts_write)
+    name_server.is_down = True
+    sh("for port in 1 2 3; do ip link set port$port nomaster; done")
+
+    def is_disconnected(node: int) -> bool:
+        command = f"ip netns exec host{node} ss -Htn state established not dst {NAME_SERVER}"
+        return not subprocess.check_output(command.split())
+
+    wait_until("the connections between the nodes to end", lambda: all(map(is_disconnected, NODES)))
+    sh("for port in 1 2 3; do ip link set port$port master switch; done")
+    wait_for_write("-c addresses.ini")
+    wait_until("the gate", gate_accepts_write)
+
+
+def two_addresses() -> None:
+    create_hosts("10.0.0.1{}", "10.0.0.{}")
+    NameServer()
+
+    def set_firewall(action: str, source: str) -> None:
+        """Drops the replies to connections from the nodes' addresses `source`."""
+        for node in NODES:
+            for peer in NODES:
+                rule = f"to {source.format(peer)} ipproto tcp sport {PORT} blackhole"
+                sh(f"ip -n host{node} rule {action} {rule}")
+
+    set_firewall("add", "10.0.0.1{}")
+    for host, extra in ("10.0.0.{}", ""), ("node{}.test", "Listen = 0.0.0.0"):
+        write_config(host, extra)
+        start_nodes()
+        wait_for_write()
+
+    set_firewall("add", "10.0.0.{}")
+    write_config("10.0.0.{}")
+    start_nodes()
+    wait_until("the reason", lambda: "no TCP connection" in ctl("-t 1s put k v").stderr)
+    # Now only the kernel's choice works.
+    set_firewall("delete", "10.0.0.1{}")
+    wait_for_write()
+
+
+def nat() -> None:
+    create_hosts("10.0.0.{}", "10.1.0.{}")
+    write_config("10.0.0.{}", "Listen = 0.0.0.0")
+    write_config("10.1.0.{}", file="public.ini")
+    start_nodes()
+    wait_for_write()
+    # For the client, the private addresses now belong to sockets that never respond.
+    Path("/proc/sys/net/ipv4/conf/all/arp_ignore").write_text("1")
+    sh("ip address add 10.1.0.100/24 dev switch")
+    sh("for node in 1 2 3; do ip address add 10.0.0.$node dev lo; done")
+    private = [socket.create_server((f"10.0.0.{node}", PORT)) for node in NODES]
+    for _ in range(20):
+        wait_for_write("-c public.ini")
+    assert not select.select(private, [], [], 0)[0], "a private address was dialed"
+
+
+SCENARIOS = {scenario.__name__: scenario for scenario in (slow_dns, dns_down, two_addresses, nat)}
+
+
+def main() -> None:
+    if len(sys.argv) != 3 or sys.argv[2] not in SCENARIOS:
+        sys.exit(__doc__)
+    programs, scenario = os.path.abspath(sys.argv[1]), sys.argv[2]
+    # Process 1 of the new namespaces runs the scenario.
+    inner = f"import runpy; runpy.run_path({os.path.abspath(__file__)!r})[{scenario!r}]()"
+    command = ["unshare", "--net", "--pid", "--mount-proc", "--kill-child", sys.executable]
+    variables = {"PATH": f"{programs}:{os.environ['PATH']}"}
+    with tempfile.TemporaryDirectory() as home:
+        result = subprocess.run([*command, "-c", inner], cwd=home, env=variables, check=False)
+        if result.returncode != 0:
+            for log in sorted(Path(home).glob("*.log")):
+                print(f"== {log.name}\n{log.read_text()}")
+            sys.exit("error: the scenario failed")
+
+
+if __name__ == "__main__":
+    main()

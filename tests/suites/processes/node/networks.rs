@@ -1,0 +1,37 @@
+//! Runs the scenarios of `networks.py`: failing DNS, hosts with two addresses, and NAT.
+
+use std::path::Path;
+
+use raft_test_cluster::harness::{binary_path, isolated_command, repo_path, run};
+
+fn run_scenario(name: &str) {
+    let gate_binary = binary_path("raft-gate");
+    let mut script = isolated_command(Path::new("python3"));
+    script.arg(repo_path("tests/suites/processes/node/networks.py"));
+    let output = run(script.arg(gate_binary.parent().expect("the path has a parent")).arg(name));
+    assert_eq!(output.code, 0, "{}", output.combined());
+}
+
+#[test]
+#[ignore = "needs root and python3"]
+fn clients_work_while_the_first_name_server_is_dead() {
+    run_scenario("slow_dns");
+}
+
+#[test]
+#[ignore = "needs root and python3"]
+fn cluster_recovers_from_a_network_cut_while_dns_is_down() {
+    run_scenario("dns_down");
+}
+
+#[test]
+#[ignore = "needs root and python3"]
+fn nodes_connect_from_the_address_that_their_peers_admit() {
+    run_scenario("two_addresses");
+}
+
+#[test]
+#[ignore = "needs root and python3"]
+fn client_behind_nat_does_not_dial_private_addresses() {
+    run_scenario("nat");
+}
