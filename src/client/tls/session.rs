@@ -87,6 +87,16 @@ impl TlsSession {
         self.is_established
     }
 
+    /// Whether this is a server that hasn't responded to the client's hello yet.
+    ///
+    /// If the client has stopped sending, the caller should close the connection instead of reading
+    /// from it. After an overload, the accept queue is full of clients that have given up. Signing a
+    /// response for each would delay the others until they give up too.
+    #[must_use]
+    pub fn awaits_client_hello(&self) -> bool {
+        matches!(self.tls, Connection::Server(_)) && self.tls.negotiated_cipher_suite().is_none()
+    }
+
     /// The host name that the client requested (SNI), for an inbound connection.
     #[must_use]
     pub fn server_name(&self) -> Option<&str> {

@@ -64,17 +64,15 @@ impl Transport {
             // stream, so it is prepended again below.
             prefix = &first_byte;
             *self = match credentials.filter(|_| first_byte[0] == FIRST_BYTE) {
-                // After an overload, the accept queue is full of clients that have given up.
-                // Signing a response for each would delay the others until they give up too.
-                Some(_) if is_read_closed => {
-                    return Err(io::Error::other("the other side left before the TLS handshake"));
-                }
                 Some(credentials) => Transport::Tls(Box::new(credentials.accept())),
                 None => Transport::Plain,
             };
         }
         let mut source = prefix.chain(PolledStream::new(stream, is_read_closed));
         match self {
+            Transport::Tls(session) if is_read_closed && session.awaits_client_hello() => {
+                Err(io::Error::other("the other side left before the TLS handshake"))
+            }
             Transport::Tls(session) => {
                 reader.fill(&mut DecryptingReader { session, source }, budget)
             }

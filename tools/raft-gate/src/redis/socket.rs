@@ -161,10 +161,9 @@ impl<I: Io> Read for RedisSocket<I> {
     /// socket is drained.
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         let Some(session) = &mut self.tls else { return self.stream.read(buf) };
-        if self.is_read_closed && !self.has_started_tls {
-            // After an overload, the accept queue is full of clients that have given up. Signing a
-            // response for each would delay the others until they give up too.
-            let is_plaintext = self.stream.read(buf)? > 0 && buf[0] != FIRST_BYTE;
+        if self.is_read_closed && session.awaits_client_hello() {
+            let is_plaintext =
+                !self.has_started_tls && self.stream.read(buf)? > 0 && buf[0] != FIRST_BYTE;
             let error = if is_plaintext { TlsError::NoTls } else { TlsError::Closed };
             return Err(io::Error::other(error));
         }

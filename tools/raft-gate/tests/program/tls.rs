@@ -143,10 +143,24 @@ fn resumed_gate_skips_requests_abandoned_by_tls_clients() {
 }
 
 fn assert_abandoned_handshake_is_skipped(gate: &mut GateProcess, credentials: &Credentials) {
+    // A hello may span several packets.
+    for early_bytes in [0, 100] {
+        abandon_handshake(gate, credentials, early_bytes);
+    }
+}
+
+/// Lets the gate read the first `early_bytes` of a hello. The rest arrives together with EOF.
+fn abandon_handshake(gate: &mut GateProcess, credentials: &Credentials, early_bytes: usize) {
     let mut stream = connect(gate, credentials);
-    gate.freeze();
     let (session, socket) = stream.parts_mut();
-    session.flush(socket).unwrap();
+    let mut hello = Vec::new();
+    session.flush(&mut hello).unwrap();
+    socket.write_all(&hello[..early_bytes]).unwrap();
+    // The gate serves connections in order, so it has read these bytes by the end of a later
+    // handshake.
+    connect(gate, credentials).complete_handshake().unwrap();
+    gate.freeze();
+    socket.write_all(&hello[early_bytes..]).unwrap();
     socket.shutdown(Shutdown::Write).unwrap();
     gate.signal(Signal::CONT);
     let mut response = Vec::new();

@@ -11,10 +11,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 
 use raft_client::tls::{FIRST_BYTE, ServerCertificate, TlsError};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use socket2::{SockRef, TcpKeepalive};
-use tokio::io::{AsyncRead, AsyncWrite, BufWriter, Interest, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, BufWriter, ReadBuf};
 use tokio::net::TcpStream;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::rustls::server::Acceptor;
 
 use super::authority::FrameScanner;
 use crate::etcd::api::UserIdentity;
@@ -83,11 +85,12 @@ impl EtcdSocket {
             (None, true) => return mismatch("a client uses TLS, and the gate has no certificate"),
             (Some(_), false) => return mismatch("a client doesn't use TLS"),
             (Some(certificate), true) => {
+                let hello = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
                 // Signing a response for a client that has given up would only delay the others.
-                if stream.ready(Interest::READABLE).await?.is_read_closed() {
+                if is_read_closed(&hello.io) {
                     return Err(AcceptError::Disconnected);
                 }
-                let stream = TlsAcceptor::from(certificate.http_config()).accept(stream).await?;
+                let stream = hello.into_stream(certificate.http_config()).await?;
                 let (_, session) = stream.get_ref();
                 let user_name = certificate.client_name(session);
                 let user_name =
@@ -108,6 +111,13 @@ impl EtcdSocket {
         };
         Ok((socket, user))
     }
+}
+
+/// Whether the client has stopped sending. This asks the kernel, because tokio runs dozens of tasks,
+/// each perhaps a handshake, before it updates the readiness of its sockets.
+fn is_read_closed(stream: &TcpStream) -> bool {
+    let mut fds = [PollFd::new(stream, PollFlags::RDHUP)];
+    poll(&mut fds, Some(&Timespec::default())).is_ok_and(|ready_count| ready_count > 0)
 }
 
 impl AsyncRead for EtcdSocket {
