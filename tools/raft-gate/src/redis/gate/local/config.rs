@@ -90,7 +90,7 @@ pub(crate) fn finish_config_get(
     }
     let notifications = match reply {
         Reply::Bulk(flags) => Some(flags),
-        error if mentions_notifications(patterns) && !is_unsupported_error(&error) => {
+        error if mentions_notifications(patterns) && !error.is_unknown_command_error() => {
             return error;
         }
         _ => None,
@@ -132,15 +132,9 @@ pub(crate) fn mentions_notifications(args: &[Bytes]) -> bool {
     args.iter().any(|arg| arg.eq_ignore_ascii_case(NOTIFY_KEYSPACE_EVENTS.as_bytes()))
 }
 
-/// Whether an error from [`NOTIFICATIONS_COMMAND`] means that some nodes are too old to support it.
-/// Only the message text indicates this.
-fn is_unsupported_error(error: &Reply) -> bool {
-    error.is_unknown_command_error()
-}
-
 /// Replaces an error caused by outdated nodes with a request to upgrade them.
 pub(super) fn map_unsupported_error(error: Reply) -> Reply {
-    if is_unsupported_error(&error) { Reply::error(UPGRADE_HINT) } else { error }
+    if error.is_unknown_command_error() { Reply::error(UPGRADE_HINT) } else { error }
 }
 
 /// The patterns of `CONFIG GET`, in lower case.
