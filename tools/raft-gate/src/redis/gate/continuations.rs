@@ -5,7 +5,7 @@ use raft_commands::redis::{Args, Call, Database, ErrorCode, Reply, parse_integer
 use super::Gate;
 use super::calls::FLUSH_CURSOR_ZERO;
 use super::local::{finish_config_get, finish_config_set};
-use super::types::{CallJob, ClientId, Continuation, LocalCommand};
+use super::types::{BatchKind, CallJob, ClientId, Continuation, LocalCommand};
 
 impl Gate {
     /// Handles the reply to a call, or the error of its batch. This completes the client's command,
@@ -63,7 +63,13 @@ impl Gate {
             }
             Reply::Bulk(next_cursor) => {
                 *cursor = next_cursor;
-                self.outboxes.resubmit(id.slot, job, &mut self.clients, &self.env);
+                self.outboxes.resubmit(
+                    id.slot,
+                    BatchKind::Executed,
+                    job,
+                    &mut self.clients,
+                    &self.env,
+                );
             }
             // The first step has failed, so nothing was deleted.
             error if *cursor == FLUSH_CURSOR_ZERO => self.finish_command(id, &error),

@@ -13,17 +13,18 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use raft_client::{ClientError, RejectionReason};
-use raft_commands::redis::link::WaitTicket;
-use raft_commands::redis::report::CallReport;
-use raft_commands::redis::{Call, CallOutcome, Reply};
+use raft_commands::redis::report::{BatchReport, CallReport};
+use raft_commands::redis::{Call, CallOutcome, Reply, ResponseTrailer};
 use raft_model::Index;
 use raft_state::kv::Response;
 use raft_wire::{RejectionCause, RejectionCode, ReplyBody};
 
 use super::Gate;
+use super::blocking::AttemptPosition;
 use super::caches::{effective_read_index, sole_noloop_writer};
 use super::calls::{legacy_cached_reply, reused_seq_error};
 use super::environment::ClockReading;
+use super::outbox::needs_logged_attempt;
 use super::resend::{ResendContext, may_be_command_specific};
 use super::types::{
     Batch, BatchCommand, BatchKind, ClientId, Denial, ReplySource, WorkItem, error_reply,
@@ -48,8 +49,9 @@ impl Gate {
             // A read batch was executed.
             (
                 WorkItem::Batch(batch),
-                Ok(ReplyBody::Answer { answer: response, read_index, .. }),
+                Ok(ReplyBody::Answer { answer: response, read_index, log_time, .. }),
             ) => {
+                self.registries.probe_tickets.observe_log_time(log_time);
                 self.reply_to_calls(batch, &response, read_index);
             }
             (WorkItem::Logins(logins), Ok(ReplyBody::Answer { answer: response, .. })) => {
@@ -173,15 +175,10 @@ impl Gate {
         // The leader executes at least one call.
         let (mut outcomes, report) = match CallOutcome::decode_for_forwarding(response) {
             Ok((outcomes, trailer)) if (1..=sent_count).contains(&outcomes.len()) => {
-                trailer.script_log.iter().for_each(|line| log_script_line(line));
-                (outcomes.into_iter(), trailer.report)
+                (outcomes.into_iter(), self.record_trailer(trailer))
             }
             _ => return self.handle_mismatched_response(batch, response),
         };
-        if let Some(report) = &report {
-            self.clients.statistics_mut().add_report(report);
-        }
-        let report = report.unwrap_or_default();
         let read_index = effective_read_index(&batch, index, &self.clients);
         let executed_count = outcomes.len();
         let is_complete = executed_count == sent_count;
@@ -190,6 +187,8 @@ impl Gate {
         let mut commands = batch.into_commands();
         // The clients that have received a reply. Only needed if calls must be resent.
         let mut served_clients = BTreeSet::new();
+        // The probes that have found something to write.
+        let mut attempts_to_log = Vec::new();
         while let Some((id, command)) = commands.next() {
             let job = match command {
                 BatchCommand::LocalReply(reply) => {
@@ -199,8 +198,23 @@ impl Gate {
                 BatchCommand::Job(job) => job,
             };
             let call_index = executed_count - outcomes.len();
-            match outcomes.next() {
-                Some(CallOutcome::Reply(reply)) => {
+            let Some(outcome) = outcomes.next() else {
+                // The leader has stopped before this call.
+                let remaining = [(id, BatchCommand::Job(job))].into_iter().chain(commands);
+                self.resend_remaining(context, remaining.collect(), &served_clients);
+                break;
+            };
+            if let Some(call) = job.blocking_call() {
+                if let (BatchKind::Read, CallOutcome::Reply(reply)) = (kind, &outcome)
+                    && needs_logged_attempt(call, reply)
+                {
+                    attempts_to_log.push((id, BatchCommand::Job(job)));
+                    continue;
+                }
+                self.outboxes.busy_queues.record_outcome(call, &outcome, self.env.now());
+            }
+            match outcome {
+                CallOutcome::Reply(reply) => {
                     let call_report = report.find_call(call_index);
                     self.record_call_report(id, &job.call, call_report, read_index);
                     let Gate { env, clients, registries, caches, .. } = self;
@@ -210,25 +224,33 @@ impl Gate {
                     self.finish_call(id, job, reply);
                 }
                 // A blocking command found no data.
-                Some(CallOutcome::Wait(wait)) if job.blocking_since().is_some() => {
-                    // Blocked clients are served in ticket order: by log index, and then by the
-                    // 1-based position of the call in the entry.
-                    let position = call_index as u32 + 1;
-                    self.blocking().block(id, job, wait, WaitTicket(index, position));
+                CallOutcome::Wait(wait) if job.blocking_call().is_some() => {
+                    let position = match kind {
+                        BatchKind::Read => AttemptPosition::Probe(index),
+                        _ => AttemptPosition::Logged(index, call_index as u32 + 1),
+                    };
+                    self.blocking().block(id, job, wait, position);
                 }
                 // A command wrapped in `RAFT.ONCE` (exactly-once execution) never blocks.
-                Some(CallOutcome::Wait(_)) => self.finish_command(id, &Reply::NullArray),
-                // The leader has stopped before this call.
-                None => {
-                    let remaining =
-                        [(id, BatchCommand::Job(job))].into_iter().chain(commands).collect();
-                    return self.resend_remaining(context, remaining, &served_clients);
-                }
+                CallOutcome::Wait(_) => self.finish_command(id, &Reply::NullArray),
             }
             if !is_complete {
                 served_clients.insert(id);
             }
         }
+        if !attempts_to_log.is_empty() {
+            let context = ResendContext { kind: BatchKind::Executed, ..context };
+            self.resend_remaining(context, attempts_to_log, &BTreeSet::new());
+        }
+    }
+
+    /// Logs the output of a batch's scripts, and records its statistics. Returns its report.
+    fn record_trailer(&mut self, trailer: ResponseTrailer) -> BatchReport {
+        trailer.script_log.iter().for_each(|line| log_script_line(line));
+        if let Some(report) = &trailer.report {
+            self.clients.statistics_mut().add_report(report);
+        }
+        trailer.report.unwrap_or_default()
     }
 
     /// Records what the node has reported about a call: its execution time and the keys that it

@@ -227,12 +227,13 @@ impl<T: Io> Upstream<T> {
     /// have had no effect. The event loop calls this before each step that may resend the batch.
     pub(crate) fn withdraw_abandoned_attempts(&mut self, gate: &mut Gate, now: Time) {
         let Some(WorkItem::Batch(batch)) = &mut self.work else { return };
-        if self.traffic == TrafficClass::Writes && self.dispatcher.is_backing_off() {
+        // A read counts too: the pop that follows a probe is delayed with it.
+        if self.dispatcher.is_backing_off() {
             gate.on_writes_delayed(now);
         }
-        let never_blocks = self.traffic == TrafficClass::Reads || batch.session_seq.is_some();
+        let never_pops = self.traffic == TrafficClass::Reads || batch.session_seq.is_some();
         let is_submitted = self.phase == WorkPhase::Submitted;
-        if never_blocks || (is_submitted && self.dispatcher.may_have_taken_effect()) {
+        if never_pops || (is_submitted && self.dispatcher.may_have_taken_effect()) {
             return;
         }
         let has_shrunk = gate.blocking().withdraw_abandoned_attempts(batch);

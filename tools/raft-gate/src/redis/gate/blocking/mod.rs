@@ -3,7 +3,8 @@
 //!
 //! Each execution of the command is an *attempt*. If the first attempt finds nothing, the client gets a
 //! *ticket*: its position among the blocked clients, which it keeps through later attempts. The ticket
-//! and the keys make up a *waiter*, which the user's *registry* sends to the leader.
+//! and the keys make up a *waiter*, which the user's *registry* sends to the leader. An attempt
+//! that will probably find nothing is only a read, called a *probe*; see `outbox/probes.rs`.
 //!
 //! ```text
 //!             finds nothing (`block`), or the cluster isn't ready (`retry_or_end_wait`)
@@ -20,7 +21,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_commands::redis::link::{MAX_UPDATE_WEIGHT, WaitTicket, Waiter, WakeCondition};
 use raft_commands::redis::{ErrorCode, Reply, WaitCondition};
-use raft_model::Time;
+use raft_model::{Index, Time};
 
 use super::clients::{Client, ClientState, Clients, ReplyMode};
 use super::environment::Environment;
@@ -41,6 +42,15 @@ const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Timeouts are capped at about 100 years, so that deadlines don't overflow.
 const MAX_TIMEOUT: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+
+/// Where in the log an attempt ran.
+#[derive(Clone, Copy)]
+pub(super) enum AttemptPosition {
+    /// In the entry with this index, as the call at this 1-based position.
+    Logged(Index, u32),
+    /// As a read, after the entry with this index.
+    Probe(Index),
+}
 
 /// The components that blocking commands use. They have no state of their own.
 pub(crate) struct BlockingContext<'a> {
@@ -89,15 +99,14 @@ impl Client {
 }
 
 impl BlockingContext<'_> {
-    /// Blocks a client whose attempt has found nothing. `attempt_ticket` holds the attempt's log
-    /// index and the call's position in that entry. It becomes the client's ticket, unless the
-    /// client already has one.
+    /// Blocks a client whose attempt has found nothing. The `position` of its first such attempt
+    /// determines the client's ticket.
     pub(super) fn block(
         &mut self,
         id: ClientId,
         mut job: CallJob,
         wait: WaitCondition,
-        attempt_ticket: WaitTicket,
+        position: AttemptPosition,
     ) {
         let Some(client) = self.clients.client_mut(id) else { return };
         // The arguments are copied, since the originals would keep their receive buffers alive.
@@ -109,8 +118,16 @@ impl BlockingContext<'_> {
         // The leader may have rewritten the command for the next attempt, as for the `$` of `XREAD`.
         *args = copy_args(if wait.retry_command.is_empty() { args } else { &wait.retry_command });
         let condition = WakeCondition::for_command(wait.kind, &args[0]);
-        let ticket = client.waiter().map_or(attempt_ticket, |waiter| waiter.ticket);
-        let WaitTicket(attempt_index, _) = attempt_ticket;
+        let ticket = match (client.waiter(), position) {
+            (Some(waiter), _) => waiter.ticket,
+            (None, AttemptPosition::Logged(index, call)) => WaitTicket(index, call),
+            (None, AttemptPosition::Probe(index)) => self.registries.probe_tickets.issue(index),
+        };
+        // The first entry that may hold a write which the attempt hasn't seen.
+        let attempt_index = match position {
+            AttemptPosition::Logged(index, _) => index,
+            AttemptPosition::Probe(index) => Index(index.0.saturating_add(1)),
+        };
         let waiter = Waiter { ticket, condition, attempt_index, keys: copy_args(&wait.keys) };
         let blocked = client.blocked.get_or_insert_default();
         blocked.waiter = Some(waiter.clone());
@@ -168,7 +185,8 @@ impl BlockingContext<'_> {
     ) -> bool {
         let client = &mut self.clients[id.slot];
         let timeout = timeout.map(|timeout| timeout.min(MAX_TIMEOUT));
-        let deadline = job.blocking_since().zip(timeout).map(|(since, timeout)| since + timeout);
+        let deadline =
+            job.blocking_call().zip(timeout).map(|(call, timeout)| call.arrived_at + timeout);
         let has_timed_out = deadline.is_some_and(|deadline| deadline <= self.env.now());
         let should_end = has_timed_out || client.has_hung_up || self.env.is_stopping();
         let blocked = client.blocked.get_or_insert_default();
@@ -203,7 +221,10 @@ impl BlockingContext<'_> {
             let reply = blocked.take_timeout_reply();
             self.end_wait(id, &reply);
         } else if let Some(job) = blocked.job.take() {
-            self.outboxes.resubmit(id.slot, job, self.clients, self.env);
+            let call = job.blocking_call().expect("only blocking commands are parked");
+            let awaited = blocked.waiter.as_ref().map(|waiter| waiter.condition);
+            let kind = self.outboxes.busy_queues.attempt_kind(call, awaited, self.env.now());
+            self.outboxes.resubmit(id.slot, kind, job, self.clients, self.env);
         }
     }
 
@@ -242,6 +263,7 @@ impl BlockingContext<'_> {
         let Some(blocked) = client.blocked.take() else { return };
         if let Some(Waiter { ticket, .. }) = blocked.waiter {
             self.registries[client.user].remove_waiter(ticket);
+            self.registries.probe_tickets.release(ticket);
         }
         self.clients.set_timer(slot, None);
     }

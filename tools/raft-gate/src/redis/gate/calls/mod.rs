@@ -18,7 +18,9 @@ pub(crate) use self::transactions::{handle_discard, handle_exec, handle_multi, h
 use super::clients::Clients;
 use super::environment::Environment;
 use super::outbox::Outboxes;
-use super::types::{BatchKind, CallJob, Continuation, HandlerResult, NO_SCRIPT, ReplyResult};
+use super::types::{
+    BatchKind, BlockingCall, CallJob, Continuation, HandlerResult, NO_SCRIPT, ReplyResult,
+};
 use super::users::UserId;
 use crate::redis::command::{effective_mode, help_reply, parse_subcommand};
 use crate::redis::scripts::ScriptCache;
@@ -75,10 +77,16 @@ impl Calls {
                 job.continuation = Continuation::Flush;
             }
             _ if mode == CommandMode::Blocking => {
-                job.continuation = Continuation::Block(env.now());
+                let call = BlockingCall::new(spec, &job.call, env.now());
+                job.continuation = Continuation::Block(call);
                 // The first attempt must not take elements that are reserved for clients that are
                 // already blocked.
                 job.call.is_first_attempt = true;
+                // Later commands never join this one's batch, so only earlier ones affect its kind.
+                if clients[slot].is_idle() {
+                    let kind = outboxes.busy_queues.attempt_kind(call, None, env.now());
+                    return Ok(outboxes.submit(slot, kind, job, clients, env));
+                }
             }
             _ => {}
         }

@@ -9,6 +9,7 @@
 //! the leader runs arbitrary commands.
 
 mod lookahead;
+mod probes;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -19,6 +20,8 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use self::lookahead::{SMALL_PIPELINE_BYTES, needs_other_kind};
+use self::probes::BusyQueues;
+pub(crate) use self::probes::needs_logged_attempt;
 use super::clients::{ClientState, Clients};
 use super::environment::Environment;
 use super::registry::UnconfirmedRange;
@@ -52,6 +55,7 @@ pub(crate) struct Outboxes {
     writes_delayed_at: Option<Time>,
     /// The source of the seeds with which nodes execute commands such as `SPOP`.
     rng: StdRng,
+    pub(crate) busy_queues: BusyQueues,
 }
 
 /// One user's unsent batches, oldest first.
@@ -65,7 +69,13 @@ struct Outbox {
 impl Outboxes {
     pub(crate) fn new() -> Outboxes {
         let rng = StdRng::from_seed(rand::random());
-        Outboxes { by_user: PerUser::default(), next_batch_id: 1, writes_delayed_at: None, rng }
+        Outboxes {
+            by_user: PerUser::default(),
+            next_batch_id: 1,
+            writes_delayed_at: None,
+            rng,
+            busy_queues: BusyQueues::default(),
+        }
     }
 
     pub(crate) fn seed_rng(&mut self, seed: u64) {
@@ -142,10 +152,12 @@ impl Outboxes {
     /// Withdraws the retry of a client's blocking command, which is the client's only call. Returns
     /// false if the retry was already sent.
     pub(crate) fn withdraw(&mut self, user: UserId, id: ClientId) -> bool {
-        let outbox = &mut self.by_user[user];
-        let was_removed = outbox.writes.iter_mut().any(|batch| batch.remove_last_call(id));
-        outbox.writes.retain(|batch| batch.command_count() > 0);
-        was_removed
+        let Outbox { writes, reads } = &mut self.by_user[user];
+        [writes, reads].into_iter().any(|queue| {
+            let was_removed = queue.iter_mut().any(|batch| batch.remove_last_call(id));
+            queue.retain(|batch| batch.command_count() > 0);
+            was_removed
+        })
     }
 
     /// Removes the user's batches whose clients have all disconnected.
@@ -330,13 +342,14 @@ impl Outboxes {
     pub(crate) fn resubmit(
         &mut self,
         slot: usize,
+        kind: BatchKind,
         job: CallJob,
         clients: &mut Clients,
         env: &Environment,
     ) {
         // An idle client can always join a batch, so `submit` never defers the call.
         clients[slot].state = ClientState::Idle;
-        self.submit(slot, BatchKind::Executed, job, clients, env);
+        self.submit(slot, kind, job, clients, env);
     }
 
     /// Sends the commands that `resend_remaining` has held back, once the client has read enough of

@@ -13,6 +13,7 @@
 //! that covers this number confirms the command.
 
 mod pubsub;
+mod tickets;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -24,6 +25,7 @@ use raft_commands::redis::link::{
 use raft_model::Index;
 use raft_wire::Consistency;
 
+use self::tickets::ProbeTickets;
 use super::types::ClientId;
 use super::users::{PerUser, UserId};
 
@@ -38,6 +40,7 @@ pub(crate) struct Registries {
     /// The Sentinel clients that have subscribed to a pattern, and weren't prompted yet to ask for
     /// the master.
     new_pattern_subscribers: BTreeSet<ClientId>,
+    pub(crate) probe_tickets: ProbeTickets,
 }
 
 #[derive(Debug, Default)]

@@ -39,13 +39,15 @@ impl Harness {
 
     /// Delivers notifications from the leader, covering the log up to index 7, and fires the
     /// expired timers.
-    fn notify(&mut self, notifications: impl IntoIterator<Item = LinkNotification>) {
+    pub(super) fn notify(&mut self, notifications: impl IntoIterator<Item = LinkNotification>) {
         self.gate.handle_notifications(USER, Index(7), notifications.into_iter().collect());
         self.advance_time(Duration::ZERO);
     }
 
     /// A harness with one idle client, and `N` clients that have sent `command` and are blocked.
-    fn with_waiters<const N: usize>(command: &str) -> (Harness, ClientId, [ClientId; N]) {
+    pub(super) fn with_waiters<const N: usize>(
+        command: &str,
+    ) -> (Harness, ClientId, [ClientId; N]) {
         let (mut harness, idle_client) = Harness::with_client();
         let waiters = [(); N].map(|()| harness.connect());
         waiters.iter().for_each(|client| harness.feed(*client, &encode_pipeline(command)));

@@ -8,6 +8,7 @@ mod differential;
 mod limits;
 mod order;
 mod pipelines;
+mod probes;
 mod scripts;
 mod tracking;
 mod transactions;

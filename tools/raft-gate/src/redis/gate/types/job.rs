@@ -1,5 +1,7 @@
 //! A call on its way to the cluster, with what the gate needs to handle its reply.
 
+use std::hash::{DefaultHasher, Hash, Hasher};
+
 use bytes::Bytes;
 use raft_commands::redis::link::Topic;
 use raft_commands::redis::table::CommandSpec;
@@ -23,9 +25,8 @@ pub(crate) struct CallJob {
 pub(crate) enum Continuation {
     /// Forwards the reply to the client.
     Reply,
-    /// Forwards the reply, or blocks the client if the command found no data. Holds the command's
-    /// arrival time, from which its timeout is measured.
-    Block(Time),
+    /// Forwards the reply, or blocks the client if the command found no data.
+    Block(BlockingCall),
     /// Replaces the cursor of a `SCAN` page, which contains the next key, with the number that
     /// clients expect.
     Scan,
@@ -44,6 +45,34 @@ pub(crate) enum Continuation {
     EnableTracking(Box<TrackingRequest>),
     /// Completes a transaction: applies its `SELECT`, and runs these commands locally.
     Exec(Vec<LocalCommand>),
+}
+
+/// What the gate keeps through all attempts of a command that may block.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BlockingCall {
+    /// The command's timeout is measured from this time.
+    pub(crate) arrived_at: Time,
+    /// What the command consumes from. `None` for `XREAD`, which only reads.
+    pub(crate) queue: Option<QueueId>,
+}
+
+/// A hash of a blocking command's database and keys. A collision affects only the speed.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct QueueId(u64);
+
+impl BlockingCall {
+    pub(crate) fn new(spec: &CommandSpec, call: &Call, arrived_at: Time) -> BlockingCall {
+        let queue = (spec.name != "xread").then(|| {
+            let mut hasher = DefaultHasher::new();
+            call.database.number().hash(&mut hasher);
+            // Workers reorder their keys, so that no queue starves.
+            let mut keys = spec.extract_keys(&call.commands[0]);
+            keys.sort_unstable();
+            keys.hash(&mut hasher);
+            QueueId(hasher.finish())
+        });
+        BlockingCall { arrived_at, queue }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -91,9 +120,9 @@ impl CallJob {
         CallJob { call: Call::single(database, args), scripts: Vec::new(), continuation }
     }
 
-    /// When the command arrived, if it is one that may block.
-    pub(crate) const fn blocking_since(&self) -> Option<Time> {
-        if let Continuation::Block(since) = self.continuation { Some(since) } else { None }
+    /// `Some` if the command may block.
+    pub(crate) const fn blocking_call(&self) -> Option<BlockingCall> {
+        if let Continuation::Block(call) = self.continuation { Some(call) } else { None }
     }
 
     /// Whether the client's next commands depend on this job's result, and so can't go in the same

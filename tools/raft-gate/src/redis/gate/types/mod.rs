@@ -11,8 +11,8 @@ use raft_state::kv::UserQuery;
 pub(crate) use self::batch::{Batch, BatchCommand, BatchItem, BatchKind, ReplySource};
 pub(crate) use self::errors::{Denial, NO_SCRIPT, NOT_LOGGED_IN, error_reply, not_ready_reply};
 pub(crate) use self::job::{
-    CallJob, Continuation, LocalCommand, TrackingMode, TrackingOptions, TrackingRequest,
-    find_cacheable,
+    BlockingCall, CallJob, Continuation, LocalCommand, QueueId, TrackingMode, TrackingOptions,
+    TrackingRequest, find_cacheable,
 };
 use super::users::UserId;
 
