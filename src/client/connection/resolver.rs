@@ -3,8 +3,8 @@
 //!
 //! The system resolver can't be cancelled, so each lookup runs on its own thread. A name has at
 //! most one lookup at a time. Its answer is kept even if every caller has given up, and stays in use
-//! until a later lookup succeeds. An outdated answer is safe, since the handshake identifies the
-//! node.
+//! until a later lookup succeeds. An outdated answer is like an outdated address in raft.ini: the
+//! handshake checks whom it leads to.
 
 use std::collections::BTreeMap;
 use std::io;

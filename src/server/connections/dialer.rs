@@ -12,7 +12,7 @@ use raft_model::{Index, Time};
 use raft_ops::config::Address;
 
 use super::connection::{ConnectionId, DialTarget};
-use super::source::{Source, SourceSelector};
+use super::source::{Source, SourceSelector, TRIAL_TIMEOUT};
 
 /// The backoff after the first failed dial. Each further failure doubles it.
 const MIN_BACKOFF: Duration = Duration::from_millis(50);
@@ -274,6 +274,11 @@ impl Dialer {
         own_ip.filter(|_| source == Source::Own)
     }
 
+    /// Whether the latest dial gets only [`TRIAL_TIMEOUT`] to connect.
+    pub(crate) fn is_trial(&self, target: DialTarget) -> bool {
+        self.targets.get(&target).is_some_and(|state| state.source.is_trial())
+    }
+
     /// Records that a node has replied to the hello on `connection`, if only to reject it.
     pub(crate) fn on_reply(&mut self, target: DialTarget, connection: ConnectionId) {
         if let Some(state) = self.targets.get_mut(&target)
@@ -355,7 +360,11 @@ impl Dialer {
         }
         // Wait between `backoff / 2` and `backoff`, so that nodes that were disconnected together
         // don't redial in lockstep.
-        let delay = state.backoff / 2 + state.backoff.mul_f64(jitter / 2.0);
+        let mut delay = state.backoff / 2 + state.backoff.mul_f64(jitter / 2.0);
+        if state.source.is_trial() {
+            // The trial may have hung, which must not lengthen the time between real dials.
+            delay = delay.min(MAX_BACKOFF - TRIAL_TIMEOUT);
+        }
         state.phase = DialPhase::Scheduled(now + delay);
         state.backoff = (state.backoff * 2).min(MAX_BACKOFF);
         if state.resolved_addresses.is_empty() {

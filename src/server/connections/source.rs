@@ -6,6 +6,11 @@
 //! own address, repeats a failed dial from the other one, and keeps the one that works.
 
 use std::net::SocketAddr;
+use std::time::Duration;
+
+/// How long a *trial*, a dial from a source that may be filtered, gets to connect. A starting node
+/// waits only 2 s for its peers, and must hear them within that time.
+pub(crate) const TRIAL_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Once a source has worked, a failure more likely means that the peer is down. The other source,
 /// whose dial may hang, is then tried only after every so many failures.
@@ -76,9 +81,14 @@ impl SourceSelector {
     /// Records that the peer has replied to the latest dial's hello. An established connection
     /// isn't enough, since a proxy may close it because of its source.
     pub(crate) fn on_reply(&mut self) {
-        if let Some(dial) = self.dial.take() {
-            (self.last_good, self.failure_count) = (Some(dial.source), 0);
-        }
+        // A dial has no choice while the node's own host name isn't resolved yet.
+        let source = self.dial.take().map_or(Source::Kernel, |dial| dial.source);
+        (self.last_good, self.failure_count) = (Some(source), 0);
+    }
+
+    /// Whether the latest dial uses a source other than the one that is most likely to work.
+    pub(crate) fn is_trial(&self) -> bool {
+        self.dial.is_some_and(|dial| dial.source != self.last_good.unwrap_or(Source::Kernel))
     }
 
     /// Records that the latest dial has failed. Returns the address to dial from the other source,
@@ -137,6 +147,18 @@ mod tests {
         assert_eq!(selector.start_dial(PEER, true), Source::Own);
         assert_eq!(selector.on_failed(), None);
         assert_eq!(selector.start_dial(PEER, true), Source::Kernel);
+    }
+
+    #[test]
+    fn only_a_source_that_may_be_filtered_gets_a_short_trial() {
+        let mut selector = SourceSelector::default();
+        selector.start_dial(PEER, true);
+        assert!(selector.is_trial());
+        selector.on_reply();
+        assert_eq!((selector.start_dial(PEER, true), selector.is_trial()), (Source::Own, false));
+        selector.start_dial(PEER, false);
+        selector.on_reply();
+        assert_eq!((selector.start_dial(PEER, true), selector.is_trial()), (Source::Kernel, false));
     }
 
     #[test]

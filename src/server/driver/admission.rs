@@ -57,6 +57,7 @@ impl Driver {
         }
         let needs_execution = self.replica.needs_execution(&command);
         let lane = if needs_execution { Lane::Executor } else { Lane::Direct };
+        self.flow.check_order(lane, &waiter)?;
         if self.is_turn_of(waiter.client, lane) && fits_log(&self.consensus, &command) {
             return self.start_write(waiter, command);
         }

@@ -215,7 +215,8 @@ impl Driver {
     fn expire_requests(&mut self) {
         let Driver { consensus, clients, replica, snapshots, flow, execution, .. } = self;
         replica.expire_writes(consensus, clients);
-        flow.tick(consensus, clients, execution.has_writes());
+        let executing_for = execution.proposals_blocked_for(consensus.now());
+        flow.tick(consensus, clients, execution.has_writes().then_some(executing_for));
         replica.reject_timed_out_reads(consensus, clients, execution.blocks_proposals());
         snapshots.expire_requests(consensus, clients);
         execution.expire_requests(consensus, clients, replica);

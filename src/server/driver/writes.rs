@@ -169,8 +169,8 @@ impl Driver {
     }
 }
 
-/// Checks and unwraps a command that may only be appended in a specific term. Such commands are for
-/// custom state machines, so no executor job can delay them into a later term.
+/// Checks and unwraps a command that may only be appended in a specific term. It can't wait into a
+/// later term, because a node rejects its waiting writes as soon as it stops leading.
 pub(super) fn check_term_fence(
     consensus: &RaftHandle,
     command: Bytes,

@@ -16,6 +16,7 @@ use super::parts::timers::TimerKind;
 use super::{HANDSHAKE_TIMEOUT, Server};
 use crate::connections::connection::{Connection, ConnectionId, ConnectionStage, DialTarget};
 use crate::connections::dialer::AddressSource;
+use crate::connections::source::TRIAL_TIMEOUT;
 use crate::driver::DriverInput;
 use crate::io_trait::Io;
 
@@ -131,6 +132,9 @@ impl<I: Io> Server<I> {
                 let connection = Connection::outbound(stream, socket_addr, target, self.now);
                 if let Some(id) = self.register_connection(connection) {
                     self.dialer.on_dialed(target, id);
+                    if self.dialer.is_trial(target) {
+                        self.deadlines.set(TimerKind::Handshake(id), self.now + TRIAL_TIMEOUT);
+                    }
                 }
             }
             Err(error) => {
@@ -155,11 +159,17 @@ impl<I: Io> Server<I> {
     /// Closes a connection whose handshake isn't complete after [`HANDSHAKE_TIMEOUT`].
     pub(super) fn on_handshake_timeout(&mut self, id: ConnectionId) {
         let Some(connection) = self.connections.get(id) else { return };
+        let deadline = connection.opened_at + HANDSHAKE_TIMEOUT;
+        let is_trial = self.now < deadline;
         let ConnectionStage::Connecting(_) = connection.stage else {
+            if is_trial {
+                return self.deadlines.set(TimerKind::Handshake(id), deadline);
+            }
             return self.close(id, CloseReason::HandshakeTimeout.as_str());
         };
         // Released versions of raft-ctl recognize an unreachable node by the OS error.
-        let (seconds, error) = (HANDSHAKE_TIMEOUT.as_secs(), io::Error::from(Errno::TIMEDOUT));
+        let timeout = if is_trial { TRIAL_TIMEOUT } else { HANDSHAKE_TIMEOUT };
+        let (seconds, error) = (timeout.as_secs_f32(), io::Error::from(Errno::TIMEDOUT));
         self.close(id, &format!("no TCP connection within {seconds} s: {error}"));
     }
 

@@ -328,3 +328,31 @@ fn renewal_with_a_short_timeout_may_wait_its_turn() {
     run_slow_commit(&mut cluster);
     assert_eq!(cluster.wait_for_outcome(renewal), "done");
 }
+
+#[test]
+fn client_is_served_again_after_a_long_stall() {
+    let (mut cluster, leader) = start_cluster();
+    stall_followers(&mut cluster, leader);
+    cluster.send_as(OTHER, leader, 0, put("large", 300_000));
+    let shed = cluster.send(leader, 1000, put("k", 1));
+    cluster.run_ms(3000);
+    assert_eq!(cluster.wait_for_outcome(shed), "busy");
+    cluster.stalled_log_threads.clear();
+    cluster.converge();
+    let later = cluster.send(leader, 1000, put("k", 1));
+    assert_eq!(cluster.wait_for_outcome(later), "done");
+}
+
+#[test]
+fn distant_quorum_is_no_overload() {
+    let (mut cluster, leader) = start_cluster();
+    assert_eq!(cluster.write(leader, "k", "v"), "done");
+    for _ in 0..30 {
+        stall_followers(&mut cluster, leader);
+        let request = cluster.send(leader, 0, put("k", 1));
+        cluster.run_ms(150);
+        cluster.stalled_log_threads.clear();
+        assert_eq!(cluster.wait_for_outcome(request), "done");
+    }
+    assert_eq!(overloaded_resource(&mut cluster, leader), None);
+}

@@ -31,8 +31,10 @@ use super::replica::{LEADERSHIP_LOST, Replica, TIMED_OUT};
 /// The node stops reading from a client whose waiting writes take this much memory.
 const MAX_CLIENT_BYTES: usize = 8 << 20;
 
-/// The minimum time between two searches of the whole queue for expired writes.
+/// The minimum time between two searches of the whole queue for expired writes. It grows with the
+/// queue, so that the searches take a small share of the time.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(10);
+const EXPIRY_INTERVAL_PER_WRITE: Duration = Duration::from_nanos(400);
 
 /// How long after a write was shed the writes that follow it may still be on their way.
 const SHEDDING_PERIOD: Duration = Duration::from_secs(1);
@@ -211,7 +213,7 @@ impl FlowControl {
 
     pub(crate) fn enqueue(&mut self, lane: Lane, write: WaitingWrite) -> Result<(), RequestError> {
         let (waiter, expires_at) = (write.waiter, write.expires_at());
-        if self.follows_shed_write(&waiter) || !self.queue.push(lane, write) {
+        if !self.queue.push(lane, write) {
             self.record_shed(waiter.received_at, lane, &waiter);
             return Err(RequestError::Overloaded);
         }
@@ -219,14 +221,16 @@ impl FlowControl {
         Ok(())
     }
 
-    fn follows_shed_write(&mut self, waiter: &Waiter) -> bool {
-        let Some(shedding) = self.shedding.get(&waiter.client) else { return false };
-        let follows =
-            waiter.request_id > shedding.last_request_id && waiter.received_at < shedding.until;
-        if !follows {
-            self.shedding.remove(&waiter.client);
+    /// Sheds a new write if it would overtake the retry of one that was shed.
+    #[inline]
+    pub(crate) fn check_order(&mut self, lane: Lane, waiter: &Waiter) -> Result<(), RequestError> {
+        let Some(shedding) = self.shedding.get(&waiter.client) else { return Ok(()) };
+        if waiter.request_id > shedding.last_request_id && waiter.received_at < shedding.until {
+            self.record_shed(waiter.received_at, lane, waiter);
+            return Err(RequestError::Overloaded);
         }
-        follows
+        self.shedding.remove(&waiter.client);
+        Ok(())
     }
 
     fn record_shed(&mut self, now: Time, lane: Lane, waiter: &Waiter) {
@@ -271,13 +275,13 @@ impl FlowControl {
         Some(self.next_search_at.max(now + remaining))
     }
 
-    /// Fails the requests that have run out of time. `is_executor_busy` means that the executor has
-    /// writes, and so decides the wording.
+    /// Fails the requests that have run out of time. `executing_for` is the age of the executor's
+    /// write job, or zero if one is about to start.
     pub(crate) fn tick(
         &mut self,
         consensus: &mut RaftHandle,
         clients: &mut Clients,
-        is_executor_busy: bool,
+        executing_for: Option<Duration>,
     ) {
         let now = consensus.now();
         if self.retries.deadline().is_some_and(|deadline| deadline <= now) {
@@ -287,11 +291,11 @@ impl FlowControl {
         }
         if self.queue.len() == 0 {
             self.earliest_expiry = None;
-            if self.window.is_empty() && !is_executor_busy {
+            if self.window.is_empty() && executing_for.is_none() {
                 self.monitor.relax(consensus, now);
             }
         } else if self.expiry_deadline(now).is_some_and(|deadline| deadline <= now) {
-            let error = if is_executor_busy {
+            let error = if executing_for.is_some_and(|age| age > 2 * QUEUEING_DELAY) {
                 RequestError::WriteNotExecuted
             } else {
                 RequestError::Overloaded
@@ -313,6 +317,7 @@ impl FlowControl {
             }
         }
         self.earliest_expiry = self.queue.writes().map(WaitingWrite::expires_at).min();
-        self.next_search_at = now + EXPIRY_INTERVAL;
+        self.next_search_at =
+            now + EXPIRY_INTERVAL + EXPIRY_INTERVAL_PER_WRITE * self.queue.len() as u32;
     }
 }

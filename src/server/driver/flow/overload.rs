@@ -23,7 +23,7 @@ const RESOURCES: &[OverloadedResource] = OverloadedResource::ALL;
 
 #[derive(Debug, Default)]
 pub(super) struct OverloadMonitor {
-    /// The lowest latency of a write that this node has seen.
+    /// The latency of a write that nothing holds up.
     best_latency: Option<Duration>,
     /// The latency of the latest slow write.
     slow_latency: Duration,
@@ -44,7 +44,10 @@ impl OverloadMonitor {
     pub(super) fn on_applied(&mut self, consensus: &mut RaftHandle, group: &WriteGroup) {
         let now = consensus.now();
         let latency = now.since(group.received_at);
-        let best = self.best_latency.map_or(latency, |best| best.min(latency));
+        // The quorum may have moved further away, which is no overload.
+        let previous = self.best_latency.filter(|_| !group.is_lone_small_write());
+        let in_log = now.since(group.appended_at);
+        let best = previous.map_or(in_log, |best| best.min(in_log));
         self.best_latency = Some(best);
         if latency < QUEUEING_DELAY + 2 * best {
             return self.relax(consensus, now);

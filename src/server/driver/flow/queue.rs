@@ -25,7 +25,7 @@ const WRITE_OVERHEAD_BYTES: usize = 256;
 
 /// The work of applying a command, expressed in bytes. Renewing a session doesn't reach the state
 /// machine, so it passes even the shortest commands.
-const COMMAND_COST: u64 = 4096;
+const COMMAND_COST: u64 = 256;
 
 /// Where a write goes when it leaves the queue. A busy executor doesn't hold up direct writes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -122,9 +122,13 @@ impl FairQueue {
 
     /// The write whose turn it is in these lanes.
     pub(super) fn peek(&self, lanes: &[Lane]) -> Option<(Lane, &WaitingWrite)> {
+        self.first(lanes).map(|(_, lane, write)| (lane, write))
+    }
+
+    fn first(&self, lanes: &[Lane]) -> Option<(u64, Lane, &WaitingWrite)> {
         let first = |lane: &Lane| Some((self.tags[*lane as usize].first()?, *lane));
-        let ((_, client), lane) = lanes.iter().filter_map(first).min()?;
-        Some((lane, self.flows[&(*client, lane)].writes.front()?))
+        let ((tag, client), lane) = lanes.iter().filter_map(first).min()?;
+        Some((*tag, lane, self.flows[&(*client, lane)].writes.front()?))
     }
 
     /// Takes the first write of a flow.
@@ -135,14 +139,18 @@ impl FairQueue {
         flow.bytes -= write.memory_bytes();
         self.bytes -= write.memory_bytes();
         self.len -= 1;
-        self.virtual_time += write.cost().div_ceil(flow_count);
         self.tags[lane as usize].remove(&(flow.tag, client));
         if let Some(next) = flow.writes.front() {
-            flow.tag = flow.tag.max(self.virtual_time) + next.cost();
+            flow.tag = self.virtual_time + next.cost();
             self.tags[lane as usize].insert((flow.tag, client));
         } else {
             self.flows.remove(&(client, lane));
         }
+        // Flows that have left would make the time run ahead, and a new small write would then go
+        // last. So a write of half the next one's cost always passes it.
+        let advanced = self.virtual_time + write.cost().div_ceil(flow_count);
+        let limit = self.first(&[lane]).map_or(advanced, |(tag, _, next)| tag - next.cost() / 2);
+        self.virtual_time = advanced.min(limit).max(self.virtual_time);
         Some(write)
     }
 
@@ -172,5 +180,52 @@ impl FairQueue {
 
     pub(super) fn writes(&self) -> impl Iterator<Item = &WaitingWrite> {
         self.flows.values().flat_map(|flow| &flow.writes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn push(queue: &mut FairQueue, client: u64, bytes: usize) {
+        let (client, at) = (ClientId(client), Time::ZERO);
+        let waiter = Waiter { client, request_id: 1, received_at: at, deadline: at };
+        let command = vec![1; bytes].into();
+        assert!(
+            queue.push(Lane::Direct, WaitingWrite { waiter, command, applied_before: Index(0) })
+        );
+    }
+
+    /// The client and the size of the next write.
+    fn pop(queue: &mut FairQueue) -> (u64, usize) {
+        let client = queue.peek(&[Lane::Direct]).unwrap().1.waiter.client;
+        (client.0, queue.pop(client, Lane::Direct).unwrap().command.len())
+    }
+
+    #[test]
+    fn small_write_goes_first_until_a_burst_has_drained() {
+        let mut queue = FairQueue::default();
+        (0..100).for_each(|client| push(&mut queue, client, 100_000));
+        for client in 0..100 {
+            push(&mut queue, 1000, 100);
+            assert_eq!([pop(&mut queue).0, pop(&mut queue).0], [1000, client]);
+        }
+    }
+
+    #[test]
+    fn clients_get_similar_shares_whatever_their_sizes_and_depths() {
+        let mut queue = FairQueue::default();
+        let clients = [(100_000, 1), (100_000, 50), (10_000, 1), (2000, 500), (2000, 2)];
+        for (client, (bytes, depth)) in clients.into_iter().enumerate() {
+            (0..depth).for_each(|_| push(&mut queue, client as u64, bytes));
+        }
+        let mut served = [0; 5];
+        for _ in 0..20_000 {
+            let (client, bytes) = pop(&mut queue);
+            served[client as usize] += bytes;
+            push(&mut queue, client, bytes);
+        }
+        let (least, most) = (served.iter().min().unwrap(), served.iter().max().unwrap());
+        assert!(*most < 2 * least, "{served:?}");
     }
 }

@@ -28,6 +28,13 @@ const GROUPS_PER_WINDOW: u64 = 8;
 /// leaves the log idle for less than one.
 const PROBE_PERIOD: u32 = 20;
 
+/// The window keeps a size that it hasn't needed for one to two of these periods. After that, the
+/// link may be slower, or the commands costlier.
+const MEMORY_PERIOD: Duration = Duration::from_secs(5);
+
+/// A write of up to this size takes no time to transmit or store.
+const SMALL_WRITE_BYTES: u64 = 1 << 10;
+
 /// An amount of writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Load {
@@ -81,9 +88,18 @@ pub(super) struct WriteGroup {
     pub(super) committed_at: Option<Time>,
 }
 
+impl WriteGroup {
+    /// Whether the group's latency is the least that any write could have had.
+    pub(super) const fn is_lone_small_write(&self) -> bool {
+        self.backlog.entries == 1 && self.backlog.bytes <= SMALL_WRITE_BYTES
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Window {
     limit: Load,
+    /// The highest limit that a backlog has justified in this `MEMORY_PERIOD`, and its start.
+    recent_limit: (Load, Time),
     min_limit: Load,
     in_flight: Load,
     groups: VecDeque<WriteGroup>,
@@ -95,6 +111,8 @@ pub(super) struct Window {
     /// Whether the log must drain, and then take one write, to measure `lone_latency`. Under
     /// sustained load, no write would be alone otherwise.
     is_probing: bool,
+    /// Whether the oldest write is so late that the log should take no more.
+    is_stalled: bool,
     latest_latency: Duration,
 }
 
@@ -104,6 +122,7 @@ impl Window {
             if has_custom_machine { MIN_CUSTOM_MACHINE_ENTRIES } else { MIN_STORE_ENTRIES };
         Window {
             limit: Load { bytes: INITIAL_BYTES, entries },
+            recent_limit: Default::default(),
             min_limit: Load { bytes: MIN_BYTES, entries },
             in_flight: Load::default(),
             groups: VecDeque::new(),
@@ -111,6 +130,7 @@ impl Window {
             lone_latency: Duration::ZERO,
             lone_at: None,
             is_probing: false,
+            is_stalled: false,
             latest_latency: Duration::ZERO,
         }
     }
@@ -119,7 +139,7 @@ impl Window {
     pub(super) fn clear(&mut self) {
         self.groups.clear();
         self.in_flight = Load::default();
-        self.is_probing = false;
+        (self.is_probing, self.is_stalled) = (false, false);
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -129,7 +149,11 @@ impl Window {
     /// The part of the window that is unused.
     #[inline]
     pub(super) fn room(&self) -> Load {
-        let limit = if self.is_probing { Load { bytes: 1, entries: 1 } } else { self.limit };
+        let limit = if self.is_probing || self.is_stalled {
+            Load { bytes: 1, entries: 1 }
+        } else {
+            self.limit
+        };
         limit.combine(self.in_flight, u64::saturating_sub)
     }
 
@@ -141,8 +165,8 @@ impl Window {
 
     /// How long a write that is appended now will probably take.
     pub(super) fn expected_latency(&self, now: Time) -> Duration {
-        let oldest_age = self.groups.front().map(|group| now.since(group.appended_at));
-        self.latest_latency.max(oldest_age.unwrap_or_default()).min(self.target_latency())
+        let Some(oldest) = self.groups.front() else { return Duration::ZERO };
+        self.latest_latency.max(now.since(oldest.appended_at)).min(self.target_latency())
     }
 
     /// Records that writes were appended, up to `last_index`.
@@ -186,7 +210,7 @@ impl Window {
             .for_each(|group| group.durable_at = Some(now));
         self.groups_between(previous.committed, progress.committed)
             .for_each(|group| group.committed_at = Some(now));
-        let was_full = !self.in_flight.is_below(self.limit);
+        let was_full = !Load::default().is_below(self.room());
         let mut completed: Option<WriteGroup> = None;
         while let Some(mut group) =
             self.groups.front().copied().filter(|group| group.last_index <= progress.applied)
@@ -199,6 +223,9 @@ impl Window {
             }
             completed = Some(group);
         }
+        self.forget_unused_size(now);
+        let age = self.groups.front().map(|oldest| now.since(oldest.appended_at));
+        self.is_stalled = age.is_some_and(|age| age > 2 * self.target_latency());
         self.resize(completed?.backlog);
         let probe_period = self.target_latency() * PROBE_PERIOD;
         self.is_probing |= was_full && self.lone_at.is_none_or(|at| now.since(at) > probe_period);
@@ -234,6 +261,16 @@ impl Window {
         // A backlog that drained in time says nothing against a larger window.
         let floor = if latency <= target { self.limit } else { self.min_limit };
         self.limit = fitting.combine(floor, u64::max);
+        self.recent_limit.0 = self.recent_limit.0.combine(fitting, u64::max);
+    }
+
+    fn forget_unused_size(&mut self, now: Time) {
+        let (recent_limit, since) = self.recent_limit;
+        if now.since(since) >= MEMORY_PERIOD {
+            let initial = Load { bytes: INITIAL_BYTES, ..self.min_limit };
+            self.limit = self.limit.combine(recent_limit.combine(initial, u64::max), u64::min);
+            self.recent_limit = (Load::default(), now);
+        }
     }
 }
 
@@ -307,6 +344,20 @@ mod tests {
         link.run_ms(3000);
         let (utilization, latency_ms) = link.run_ms(1000);
         assert!(utilization >= 90 && latency_ms <= 300, "{utilization} %, {latency_ms} ms");
+    }
+
+    #[test]
+    fn idle_window_returns_to_its_initial_size() {
+        let mut link = Link::new(100_000, 1);
+        link.run_ms(1000);
+        let applied = Index(link.applied_at.len() as u64);
+        let progress = LogProgress { durable: applied, committed: applied, applied };
+        link.window.on_progress(link.idle_at, progress);
+        assert!(link.window.limit.bytes > 10 * INITIAL_BYTES);
+        for periods in 1..=2 {
+            link.window.on_progress(link.idle_at + MEMORY_PERIOD * periods, progress);
+        }
+        assert_eq!(link.window.limit, Window::new(false).limit);
     }
 
     #[test]

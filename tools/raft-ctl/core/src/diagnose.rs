@@ -28,7 +28,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 const AUTH_HINT: &str = "see --ca, --cert and --token-file, and [Tls] in raft.ini";
 
 /// The hint for nodes that may be running, but whose host names couldn't be resolved.
-pub const DNS_HINT: &str = "check the host names and the name servers in /etc/resolv.conf; if DNS is slow, raise --timeout";
+pub const DNS_HINT: &str = "check the host names, the name servers in /etc/resolv.conf, and that the nodes are running; if DNS is slow, raise --timeout";
 
 const RETRY_HINT: &str = "try again; nothing was written";
 
@@ -156,9 +156,7 @@ pub fn no_leader_error(context: &Context) -> CliError {
     let is_dns_failing = errors.any(|error| has_lookup_failure(error.attempts()));
     let hint = match (votes_missing, voters.has_quorum(), &unreachable_names[..]) {
         (Some(reason), ..) => reason.message.clone(),
-        (None, false, _) if is_dns_failing => {
-            format!("check that the other nodes are running; {DNS_HINT}")
-        }
+        (None, false, _) if is_dns_failing => DNS_HINT.to_owned(),
         (None, false, [name]) => format!("start raft on node {name}, then `raft-ctl status`"),
         (None, false, [rest @ .., last]) => {
             format!("start raft on nodes {} or {last}, then `raft-ctl status`", rest.join(", "))

@@ -72,7 +72,11 @@ impl CallContext {
             request.lists_leases || request.lease.as_ref().is_some_and(|query| query.keys);
         let is_bulk_read = returns_list || request.txn.as_ref().is_some_and(has_ranges);
         // A long response would delay all other responses on its connection.
-        let client = if is_bulk_read { &upstream.bulk_client } else { &upstream.client };
+        let client = match request.lease {
+            _ if is_bulk_read => &upstream.bulk_client,
+            Some(_) => &upstream.lease_client,
+            None => &upstream.client,
+        };
         let build_request = || ClientRequest::etcd_read(request, Consistency::Linearizable);
         // A node responds to pings while it works on a long read, so the client keeps waiting for
         // it.

@@ -193,7 +193,8 @@ impl CallContext {
         if let Err(error) = self.reject_if_isolated(is_write).await {
             return Ok(Err(error));
         }
-        let reply = self.send_with_retry(&upstream.client, || Ok(command.clone()), size).await;
+        let reply =
+            self.send_with_retry(&upstream.lease_client, || Ok(command.clone()), size).await;
         Ok(reply.map(|reply| match reply {
             ReplyBody::Done { at: position, .. } => {
                 self.header(position.index.0.cast_signed(), position.term.0)

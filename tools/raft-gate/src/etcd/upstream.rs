@@ -71,10 +71,12 @@ pub(super) struct Upstream {
     user_name: String,
     /// The credentials with which the clients connect.
     pub(super) auth: ClientAuth,
-    /// Used for short reads and for leases. It is the client of the writer for small writes.
+    /// Used for short reads. It is the client of the writer for small writes.
     pub(super) client: AsyncClient,
     /// Used for range reads, whose responses would delay all other responses.
     pub(super) bulk_client: AsyncClient,
+    /// Used for leases, whose renewals must not wait behind any writes.
+    pub(super) lease_client: AsyncClient,
     /// The writers for small and for large writes.
     writers: [Writer; 2],
 }
@@ -200,8 +202,8 @@ impl Upstream {
     ) -> Arc<Upstream> {
         let connect = || AsyncClient::from_setup(options.clone().with_auth(&auth));
         let writers = sessions.map(|session| Writer { client: connect(), session });
-        let (client, bulk_client) = (writers[0].client.clone(), connect());
-        Arc::new(Upstream { user_name, auth, client, bulk_client, writers })
+        let (client, bulk_client, lease_client) = (writers[0].client.clone(), connect(), connect());
+        Arc::new(Upstream { user_name, auth, client, bulk_client, lease_client, writers })
     }
 
     /// The writer for a request of this size.

@@ -160,7 +160,8 @@ impl<'a> Overload<'a> {
             term: self.term(),
             leader: Some(leader),
             cause: Cause::for_cluster(CauseCode::WriteOverload, message),
-            writes_stopped_seconds: span.final_duration_millis().map(Seconds::from_millis),
+            // Writes went on, so this only says whether the overload has ended.
+            writes_stopped_seconds: span.final_duration_millis().map(|_| Seconds::from_millis(0)),
             overload: Some(OverloadSummary {
                 resource: resource.to_owned(),
                 seconds: Seconds::from_millis(known_millis),

@@ -43,7 +43,10 @@ impl Incident {
         let is_unplanned_election = self.is_election() && !self.cause().code.is_planned();
         if self.ended_at().is_none() {
             Severity::Ongoing
-        } else if is_unplanned_election || self.downtime_millis() >= MAJOR_DOWNTIME_MILLIS {
+        } else if is_unplanned_election
+            || self.cause().code == CauseCode::WriteOverload
+            || self.downtime_millis() >= MAJOR_DOWNTIME_MILLIS
+        {
             Severity::Major
         } else {
             Severity::Minor

@@ -238,9 +238,24 @@ impl Gate {
                 served_clients.insert(id);
             }
         }
-        if !attempts_to_log.is_empty() {
-            let context = ResendContext { kind: BatchKind::Executed, ..context };
-            self.resend_remaining(context, attempts_to_log, &BTreeSet::new());
+        self.log_attempts(context, attempts_to_log);
+    }
+
+    /// Resends the probes that have found something to write, as executed batches.
+    fn log_attempts(
+        &mut self,
+        context: ResendContext,
+        mut attempts: Vec<(ClientId, BatchCommand)>,
+    ) {
+        let context = ResendContext { kind: BatchKind::Executed, ..context };
+        // A client with `CLIENT TRACKING NOLOOP` needs an entry of its own.
+        let is_exclusive = |(id, _): &(ClientId, BatchCommand)| {
+            self.clients.find(*id).is_some_and(|client| client.skips_own_writes())
+        };
+        let exclusive: Vec<_> = attempts.extract_if(.., |attempt| is_exclusive(attempt)).collect();
+        let shared = (!attempts.is_empty()).then_some(attempts);
+        for group in exclusive.into_iter().map(|attempt| vec![attempt]).chain(shared) {
+            self.resend_remaining(context, group, &BTreeSet::new());
         }
     }
 

@@ -52,7 +52,7 @@ fn overload_is_reported_with_duration_resource_rejections_and_advice() {
         .assert_mentions("node 1, the leader, rejected 700 writes without effect.");
     let pause = only_pause(&cluster);
     assert_eq!(pause["cause"]["code"], "write_overload");
-    assert_eq!(pause["writes_stopped_seconds"].as_f64(), Some(70.0));
+    assert_eq!(pause["writes_stopped_seconds"].as_f64(), Some(0.0));
     let overload = &pause["overload"];
     assert_eq!(overload["resource"], "network");
     assert_eq!(overload["seconds"].as_f64(), Some(70.0));
@@ -84,7 +84,7 @@ fn overload_of_crashed_leader_lasts_until_its_last_event() {
         cluster
             .assert_mentions("was overloaded for at least 9.0 s from 2026-11-23T13:00:10.000Z on")
             .assert_mentions("still overloaded at 13:00:19.000; no event says when that ended.");
-        assert_eq!(only_pause(&cluster)["writes_stopped_seconds"].as_f64(), Some(9.0));
+        assert_eq!(only_pause(&cluster)["overload"]["seconds"].as_f64(), Some(9.0));
     }
 }
 
