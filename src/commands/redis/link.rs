@@ -85,7 +85,8 @@ pub struct Topic {
 }
 
 /// A blocked client's position in the queue: the log index of its first attempt, and its command's
-/// position in the batch that produced that entry.
+/// position in the batch that produced that entry. For an attempt that was only a read, the gate
+/// chooses a position after all commands of the entry at the read index.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct WaitTicket(pub Index, pub u32);
 
@@ -107,7 +108,8 @@ pub enum WakeCondition {
 pub struct Waiter {
     pub ticket: WaitTicket,
     pub condition: WakeCondition,
-    /// The index of the entry in which the client's command last ran and found nothing.
+    /// The index of the entry in which the client's command last ran and found nothing. If it ran
+    /// as a read, the index after the read index.
     pub attempt_index: Index,
     /// The keys, including their database prefix.
     pub keys: Vec<Bytes>,
