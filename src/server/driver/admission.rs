@@ -96,6 +96,7 @@ impl Driver {
         self.flow.observe_log(&mut self.consensus, &self.replica);
         let waiting_count = self.flow.waiting_write_count();
         while self.flow.waiting_write_count() > 0
+            && !self.is_changing_permissions()
             && let lanes = self.open_lanes()
             && let Some(WaitingWrite { waiter, command, applied_before }) =
                 self.flow.dequeue(lanes, |command| fits_log(&self.consensus, command))
@@ -109,6 +110,13 @@ impl Driver {
             }
         }
         self.flow.waiting_write_count() < waiting_count
+    }
+
+    /// Whether this leader would reject a write until it has applied a change of users or roles. A
+    /// waiting write would lose its turn.
+    fn is_changing_permissions(&self) -> bool {
+        self.consensus.is_active_leader()
+            && self.access.has_unapplied_changes(self.replica.applied_index())
     }
 
     /// Gives a retry the outcome of an earlier attempt that is in the log. For a retry that has

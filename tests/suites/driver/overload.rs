@@ -7,12 +7,12 @@ use std::time::Duration;
 use raft_model::events::OverloadedResource;
 use raft_model::{Index, LogTime, Time};
 use raft_server::driver::{ClientId, ClientIdentity, DriverInput, MachineType, NodeEvent};
-use raft_state::kv::{Command, Operation, SessionHeader, SessionId};
+use raft_state::kv::{Command, Operation, PermissionChange, Response, SessionHeader, SessionId};
 use raft_wire::{Consistency, ReplyBody, Request, RequestBody};
 
-use super::access::{ALICE, cluster_with_auth};
+use super::access::{ALICE, ROOT, cluster_with_auth};
 use super::cluster::{CLIENT, Cluster, ClusterSpec};
-use super::permissions::{command, token, write};
+use super::permissions::{command, permission_request, token, write};
 use crate::machine_wrapper::{self, NotesMachine};
 
 const OTHER: ClientId = ClientId(10);
@@ -131,10 +131,7 @@ fn slow_disks_stay_busy_and_small_writes_stay_quick() {
     let late_count = ids.into_iter().filter(|id| cluster.wait_for_outcome(*id) == "done").count();
     let ReplyBody::Done { answer, .. } = cluster.call(leader, put("k", 1)) else { panic!() };
     let version = flood.outcomes["done"] + late_count as u64 + 1;
-    assert_eq!(
-        raft_state::kv::Response::decode(&answer),
-        Ok(raft_state::kv::Response::Put { version })
-    );
+    assert_eq!(Response::decode(&answer), Ok(Response::Put { version }));
 
     cluster.run_ms(2000);
     assert_eq!(overloaded_resource(&mut cluster, leader), None);
@@ -312,14 +309,14 @@ fn write_of_another_user_session_or_number_joins_nothing() {
 #[test]
 fn renewal_with_a_short_timeout_may_wait_its_turn() {
     let (mut cluster, leader) = start_cluster();
-    // The log takes 200 ms for each large write, and so the window grows to 500 ms.
+    // The log takes 200 ms for each write, and so the window grows to 500 ms.
     let run_slow_commit = |cluster: &mut Cluster| {
         stall_followers(cluster, leader);
         cluster.run_ms(200);
         cluster.stalled_log_threads.clear();
         cluster.run_ms(2);
     };
-    cluster.send_as(OTHER, leader, 0, put("large", 200_000));
+    cluster.send_as(OTHER, leader, 0, put("k", 1));
     run_slow_commit(&mut cluster);
     stall_followers(&mut cluster, leader);
     cluster.send_as(OTHER, leader, 0, put("larger", 1 << 20));
@@ -355,4 +352,16 @@ fn distant_quorum_is_no_overload() {
         assert_eq!(cluster.wait_for_outcome(request), "done");
     }
     assert_eq!(overloaded_resource(&mut cluster, leader), None);
+}
+
+#[test]
+fn waiting_write_keeps_its_turn_through_a_permission_change() {
+    let (mut cluster, leader) = cluster_with_auth(ClusterSpec::default());
+    stall_followers(&mut cluster, leader);
+    cluster.send_as(ALICE, leader, 0, put("a/b/1", 300_000));
+    let change = permission_request(&PermissionChange::Enable { by: "root" });
+    let requests = [(ROOT, change), (ALICE, put("a/b/1", 1000))]
+        .map(|(client, body)| cluster.send_as(client, leader, 0, body));
+    cluster.stalled_log_threads.clear();
+    assert_eq!(requests.map(|id| cluster.wait_for_outcome(id)), ["done"; 2]);
 }

@@ -84,7 +84,7 @@ impl AccessControl {
     }
 
     /// Whether a permission change may be pending beyond the state machine's `applied` index.
-    fn has_unapplied_changes(&self, applied: Index) -> bool {
+    pub(crate) fn has_unapplied_changes(&self, applied: Index) -> bool {
         self.pending_change_count > 0 || applied < self.permission_entries.last
     }
 }

@@ -17,9 +17,9 @@ const INITIAL_BYTES: u64 = 256 << 10;
 const MIN_BYTES: u64 = 16 << 10;
 
 /// The store applies this many entries within a millisecond or so. The cost of a custom state
-/// machine's entries is unknown until it has applied some.
+/// machine's entries is unknown, but one should be replicated while another is applied.
 const MIN_STORE_ENTRIES: u64 = 1024;
-const MIN_CUSTOM_MACHINE_ENTRIES: u64 = 1;
+const MIN_CUSTOM_MACHINE_ENTRIES: u64 = 2;
 
 /// A group ends at this fraction of the window, so that the window opens gradually.
 const GROUPS_PER_WINDOW: u64 = 8;
@@ -33,7 +33,7 @@ const PROBE_PERIOD: u32 = 20;
 const MEMORY_PERIOD: Duration = Duration::from_secs(5);
 
 /// A write of up to this size takes no time to transmit or store.
-const SMALL_WRITE_BYTES: u64 = 1 << 10;
+const SMALL_WRITE_BYTES: u64 = 4 << 10;
 
 /// An amount of writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -106,6 +106,8 @@ pub(super) struct Window {
     progress: LogProgress,
     /// The latency of a write that has the log to itself.
     lone_latency: Duration,
+    /// The same for a small write: what a round trip and a sync take, whatever their size.
+    fixed_latency: Duration,
     /// When `lone_latency` was last measured.
     lone_at: Option<Time>,
     /// Whether the log must drain, and then take one write, to measure `lone_latency`. Under
@@ -128,6 +130,7 @@ impl Window {
             groups: VecDeque::new(),
             progress: LogProgress::default(),
             lone_latency: Duration::ZERO,
+            fixed_latency: Duration::ZERO,
             lone_at: None,
             is_probing: false,
             is_stalled: false,
@@ -157,10 +160,10 @@ impl Window {
         limit.combine(self.in_flight, u64::saturating_sub)
     }
 
-    /// A write that arrives during a sync waits for two, so only a target above twice the lone
-    /// latency keeps a slow disk or a distant follower busy.
+    /// A write that arrives during a sync waits for two, so the fixed latency counts twice. With a
+    /// lower target, a slow disk would idle.
     fn target_latency(&self) -> Duration {
-        QUEUEING_DELAY + 2 * self.lone_latency
+        QUEUEING_DELAY + self.lone_latency + self.fixed_latency
     }
 
     /// How long a write that is appended now will probably take.
@@ -247,8 +250,12 @@ impl Window {
             (self.lone_latency, self.lone_at) = (self.latest_latency, Some(now));
             self.is_probing = false;
         }
+        if group.is_lone_small_write() {
+            self.fixed_latency = self.latest_latency;
+        }
         // A lone write may have met one slow sync, which any faster write reveals.
         self.lone_latency = self.lone_latency.min(self.latest_latency);
+        self.fixed_latency = self.fixed_latency.min(self.latest_latency);
     }
 
     /// Adapts the limit, now that `backlog` has drained within the latest latency.
