@@ -63,6 +63,35 @@ fn fault_free_runs_serve_clients_and_commit_entries() {
     }
 }
 
+/// Runs an overload with these other faults, and returns the markers that it reaches.
+fn run_overload(seed: u64, other_faults: &[Fault]) -> Vec<&'static str> {
+    let faults = [&[Fault::Overloads], other_faults].concat();
+    let names = Vec::from_iter(faults.iter().map(|fault| fault.name())).join(",");
+    let overrides = ScenarioOverrides { faults: Some(faults), ..short_run_overrides() };
+    let report = run(&Scenario::generate(seed, &overrides), false);
+    assert_eq!(report.violation, None, "raft-sim replay --seed {seed} --time 4s --faults {names}");
+    report.markers.into_keys().collect()
+}
+
+#[test]
+fn overloaded_cluster_keeps_its_throughput_and_serves_bystanders() {
+    // Seeds 0 and 1 have native and Redis clients, 3 only Redis clients, and the others only native
+    // ones.
+    let cases = [(0, "link"), (1, "disk"), (2, "state machine"), (3, "link"), (7, "disk")];
+    for (seed, bottleneck) in cases {
+        let marker = format!("copes with an overloaded {bottleneck}");
+        assert!(run_overload(seed, &[]).contains(&marker.as_str()), "seed {seed}: {marker}");
+    }
+}
+
+#[test]
+fn overload_among_other_faults_gives_clients_true_outcomes() {
+    for seed in 0..2 {
+        let markers = run_overload(seed, &[Fault::Breaks, Fault::Cuts, Fault::Crashes]);
+        assert!(markers.contains(&"is overloaded among other faults"), "seed {seed}");
+    }
+}
+
 #[test]
 fn archive_reported_as_healthy_can_be_restored() {
     /// Seeds in which the backup target is full for longer than the retention period.

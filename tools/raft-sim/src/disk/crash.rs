@@ -30,6 +30,7 @@ impl DiskState {
         self.locks.clear();
         self.now = now;
         self.stalled_until = self.stalled_until.min(now);
+        self.writing_until = self.writing_until.min(now);
         for directory in &mut self.directories {
             directory.busy_until = directory.busy_until.min(now);
         }

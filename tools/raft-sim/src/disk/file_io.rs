@@ -29,6 +29,7 @@ impl DiskState {
     pub(super) fn write(&mut self, file_id: u32, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let end = offset.checked_add(bytes.len() as u64).ok_or(io::ErrorKind::FileTooLarge)?;
         let len = self.files[file_id as usize].len;
+        self.wait_for_throughput(bytes);
         let (span, bytes, result) = match self.simulate_file_io(IoKind::Write, file_id) {
             Ok(span) => (span, bytes, Ok(())),
             Err(error) if self.is_read_only || bytes.is_empty() => return Err(error),

@@ -66,6 +66,11 @@ impl SimulatedDisk {
         self.lock_state().faults = faults;
     }
 
+    /// Sets [`DiskFaults::write_nanos_per_byte`].
+    pub(crate) fn limit_throughput(&self, nanos_per_byte: u64) {
+        self.lock_state().faults.write_nanos_per_byte = nanos_per_byte;
+    }
+
     /// Starts a sequence of operations at `now`. No subsequent crash may have an earlier time.
     pub(crate) fn start_work(&self, now: u64) {
         let mut state = self.lock_state();

@@ -56,6 +56,8 @@ pub(super) struct DiskState {
     /// Whether the current sequence includes any operation.
     pub(super) has_performed_io: bool,
     pub(super) stalled_until: u64,
+    /// The time until which earlier writes use the device's throughput.
+    pub(super) writing_until: u64,
     pub(super) is_read_only: bool,
     /// The file whose next sync *misdirects* a page: writes it to the location of another page.
     pub(super) misdirect_target: Option<u32>,
@@ -93,6 +95,7 @@ impl DiskState {
             now: 0,
             has_performed_io: false,
             stalled_until: 0,
+            writing_until: 0,
             is_read_only: false,
             misdirect_target: None,
             misdirected_files: Vec::new(),
@@ -187,6 +190,18 @@ impl DiskState {
             return Err(if is_full { no_space_error() } else { io_error() });
         }
         Ok(TimeSpan { start, end })
+    }
+
+    /// Advances the time until the device has taken `bytes`, after the earlier writes to any file.
+    /// Zeros are free: they only preallocate a file, whose size isn't scaled down with the
+    /// throughput.
+    pub(super) fn wait_for_throughput(&mut self, bytes: &[u8]) {
+        let nanos_per_byte = self.faults.write_nanos_per_byte;
+        if nanos_per_byte > 0 && bytes.iter().any(|byte| *byte != 0) {
+            let duration_us = bytes.len() as u64 * nanos_per_byte / super::NANOS_PER_MICRO;
+            self.writing_until = self.writing_until.max(self.now) + duration_us;
+            self.now = self.writing_until;
+        }
     }
 
     /// Like `simulate_io`, for an operation on a file, which waits for the earlier operations on

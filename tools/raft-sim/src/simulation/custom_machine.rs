@@ -223,6 +223,9 @@ impl Simulation {
         if self.scenario.runs_store() {
             return Ok(raft_kv_server::KV_STORE);
         }
+        if self.scenario.slow_entry_time().is_some() {
+            return Ok(super::overload::slow_machine::open());
+        }
         let hooks = self.custom_machine.as_ref().expect("`simulate_with` has set the hooks");
         (hooks.open)(&hooks.files.directory(host_id))
             .map_err(|error| ExitReason::Panic(format!("can't open the state machine: {error}")))

@@ -25,6 +25,8 @@ pub(crate) enum SimEvent {
     LineageWorkDone { host_id: usize, generation: u64 },
     /// The executor thread has finished its job.
     JobDone { host_id: usize, generation: u64 },
+    /// The time that a slow state machine takes for a job has passed.
+    SlowJobDone { host_id: usize, generation: u64 },
     /// The snapshot thread has finished its job.
     SnapshotJobDone { host_id: usize, generation: u64 },
     /// A process starts, unless the host already has one.
@@ -39,6 +41,12 @@ pub(crate) enum SimEvent {
     DispatcherTimer { index: usize, timer_generation: u64 },
     /// The timer of a gate (a Redis proxy) and its clients fires, unless it has been reset since.
     GateTimer { index: usize, timer_generation: u64 },
+    /// The timer of a source of load fires, unless it has been reset since.
+    LoadTimer { index: usize, timer_generation: u64 },
+    /// An overload starts among other faults.
+    StartOverload,
+    /// That overload ends.
+    EndOverload,
     /// The next periodic fault is injected.
     Fault,
     /// A random fault is injected, without scheduling the next periodic one.

@@ -18,8 +18,10 @@
 mod cache;
 mod client;
 mod full_store;
+mod load;
 mod process;
 mod resp;
+mod sockets;
 mod workload;
 
 use std::collections::BTreeMap;
@@ -32,12 +34,14 @@ use raft_state::kv::State;
 
 use self::cache::CachingClient;
 use self::client::{ClientContext, RedisClient};
-use self::process::{DialRequest, GateOutput, GateProcess};
+pub(super) use self::load::create_load_source;
+use self::process::{GateOutput, GateProcess};
+use self::sockets::UpstreamSockets;
 use super::clients::auth::client_auth;
-use super::clients::connection::{Timer, dial, endpoints};
+use super::clients::connection::{Timer, endpoints};
 use super::clients::leader_probe::SimLeaderProbe;
 use super::event_queue::SimEvent;
-use super::host::sim_io::{SharedNetwork, SimStream};
+use super::host::sim_io::SharedNetwork;
 use super::invariants::CheckError;
 use super::network::SocketOwner;
 use super::random::Random;
@@ -70,15 +74,11 @@ pub(super) struct Gates {
 
 /// A gate with its sockets and its clients.
 struct SimGate {
-    /// The gate's identity in the simulated network, which wakes it on socket events.
-    socket_owner: SocketOwner,
     /// The real code of `raft-gate`.
     process: GateProcess,
     /// Reports the leader to the gate when its current node is unresponsive.
     leader_probe: Arc<SimLeaderProbe>,
-    /// The sockets to the nodes, keyed by the gate's index for each upstream connection. When the
-    /// gate reconnects, the new socket replaces the old one.
-    sockets: BTreeMap<usize, UpstreamSocket>,
+    sockets: UpstreamSockets,
     clients: Vec<RedisClient>,
     /// Only the first gate has a caching client, because its presence changes when the gate replies
     /// to writes.
@@ -92,15 +92,6 @@ struct SimGate {
     rng: Random,
     /// Fires at the next scheduled iteration.
     timer: Timer,
-}
-
-/// A socket from a gate to a node.
-struct UpstreamSocket {
-    /// The id of the connection in the simulated network.
-    connection_id: usize,
-    /// The gate's dial request and the socket, while it is connecting. Afterwards the gate owns the
-    /// socket.
-    dialing: Option<(DialRequest, SimStream)>,
 }
 
 impl Gates {
@@ -127,28 +118,30 @@ impl Gates {
     }
 }
 
+/// Starts a gate with this `Timeout`, and returns it with its leader probe.
+fn start_gate(
+    scenario: &Scenario,
+    timeout: Duration,
+    seed: u64,
+) -> (GateProcess, Arc<SimLeaderProbe>) {
+    let cluster = Some("simulated".to_owned());
+    let options = Options { timeout, cluster, ..Options::new(endpoints(scenario)) };
+    let leader_probe = Arc::new(SimLeaderProbe::default());
+    let process = GateProcess::new((&options, &client_auth(scenario)), leader_probe.clone(), seed);
+    (process, leader_probe)
+}
+
 impl SimGate {
     fn new(scenario: &Scenario, gate_index: usize) -> SimGate {
         let mut rng = Random::stream(scenario.seed, &format!("gate {gate_index}"));
-        let options = Options {
-            timeout: Duration::from_millis(
-                rng.log_uniform(GATE_TIMEOUT_RANGE_MS.0, GATE_TIMEOUT_RANGE_MS.1),
-            ),
-            cluster: Some("simulated".to_owned()),
-            ..Options::new(endpoints(scenario))
-        };
-        let leader_probe = Arc::new(SimLeaderProbe::default());
-        let mut process = GateProcess::new(
-            (&options, &client_auth(scenario)),
-            leader_probe.clone(),
-            rng.next_u64(),
-        );
+        let timeout_ms = rng.log_uniform(GATE_TIMEOUT_RANGE_MS.0, GATE_TIMEOUT_RANGE_MS.1);
+        let (mut process, leader_probe) =
+            start_gate(scenario, Duration::from_millis(timeout_ms), rng.next_u64());
         SimGate {
-            socket_owner: SocketOwner::Gate(gate_index),
             caching_client: (gate_index == 0).then(|| CachingClient::new(scenario, &mut process)),
             process,
             leader_probe,
-            sockets: BTreeMap::new(),
+            sockets: UpstreamSockets::new(SocketOwner::Gate(gate_index)),
             clients: (0..CLIENTS_PER_GATE)
                 .map(|index| RedisClient::new(scenario, gate_index, index))
                 .collect(),
@@ -178,22 +171,6 @@ impl SimGate {
         self.leader_probe.set_leader(leader);
     }
 
-    /// Forwards a readiness event for this network connection to the gate.
-    fn on_readiness(&mut self, connection_id: usize) {
-        let entry = self.sockets.values_mut().find(|socket| socket.connection_id == connection_id);
-        // If the socket isn't found, a newer one has replaced it.
-        let Some(socket) = entry else { return };
-        let Some((request, stream)) = socket.dialing.take() else {
-            // The socket is connected, so the gate reads and writes it by itself.
-            return self.process.on_ready(connection_id);
-        };
-        match stream.has_connected() {
-            Ok(false) => socket.dialing = Some((request, stream)),
-            Ok(true) => self.process.on_dial_result(&request, Ok(stream)),
-            Err(error) => self.process.on_dial_result(&request, Err(error)),
-        }
-    }
-
     /// Runs the clients whose deadlines have passed, and then one iteration of the gate.
     fn run_iteration(
         &mut self,
@@ -208,7 +185,10 @@ impl SimGate {
         }
         for output in self.process.run_iteration(Time::from_nanos(context.now)) {
             match output {
-                GateOutput::Dial(request) => self.open_socket(network, request),
+                GateOutput::Dial(request) => {
+                    self.dial_count += 1;
+                    self.sockets.open(&mut self.process, network, request);
+                }
                 GateOutput::Send(client_connection_id, bytes) => {
                     if let Some(replies) = self.full_store_replies.get_mut(&client_connection_id) {
                         replies.push_str(&String::from_utf8_lossy(&bytes));
@@ -241,23 +221,6 @@ impl SimGate {
 
     fn find_caching_client(&mut self, client_connection_id: u64) -> Option<&mut CachingClient> {
         self.caching_client.as_mut().filter(|client| client.connection_id == client_connection_id)
-    }
-
-    /// Starts connecting a socket that the gate has requested. [`SimGate::on_readiness`] later
-    /// passes it to the gate.
-    fn open_socket(&mut self, network: &SharedNetwork, request: DialRequest) {
-        self.dial_count += 1;
-        let upstream = request.upstream;
-        match dial(network, self.socket_owner, &request.address) {
-            Ok(stream) => {
-                let socket = UpstreamSocket {
-                    connection_id: stream.connection_id,
-                    dialing: Some((request, stream)),
-                };
-                self.sockets.insert(upstream, socket);
-            }
-            Err(error) => self.process.on_dial_result(&request, Err(error)),
-        }
     }
 
     /// Returns the earliest deadline of the gate and its clients.
@@ -297,7 +260,8 @@ impl Simulation {
 
     /// Handles a readiness event on a gate's socket.
     pub(super) fn wake_gate(&mut self, gate_index: usize, connection_id: usize) {
-        self.gates.instances[gate_index].on_readiness(connection_id);
+        let gate = &mut self.gates.instances[gate_index];
+        gate.sockets.on_readiness(&mut gate.process, connection_id);
         self.schedule_gate(gate_index);
     }
 

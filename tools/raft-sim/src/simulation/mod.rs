@@ -17,6 +17,7 @@ mod gates;
 mod host;
 mod invariants;
 mod network;
+mod overload;
 pub(crate) mod random;
 mod recovery;
 pub(crate) mod report;
@@ -50,6 +51,7 @@ use self::invariants::ledger_set::LedgerSet;
 use self::invariants::voter_checks::VoterCheckState;
 use self::invariants::{ClusterChecker, ObservedState};
 use self::network::{Network, SocketOwner};
+use self::overload::Load;
 use self::random::Random;
 use self::report::trace::Trace;
 pub use self::report::{RunReport, Violation};
@@ -80,10 +82,11 @@ pub fn run(scenario: &Scenario, is_verbose: bool) -> RunReport {
         return archives::run(scenario, is_verbose);
     }
     let mut sim = Simulation::new(scenario, is_verbose);
-    match scenario.accident() {
+    match (scenario.accident(), scenario.lone_overload()) {
         // An accident is a single operational mishap with disks or host names; see accidents.rs.
-        Some(accident) => sim.run_accident(accident),
-        None => sim.run_to_completion(),
+        (Some(accident), _) => sim.run_accident(accident),
+        (None, Some(plan)) => sim.run_lone_overload(plan),
+        (None, None) => sim.run_to_completion(),
     }
     if !sim.is_forked {
         sim.check_full_store();
@@ -105,9 +108,10 @@ enum SimulationPhase {
 }
 
 /// Creates the watch clients. Only some simulations have them, and never those that may lose
-/// committed data.
+/// committed data. Nor do those that measure throughput, since watches use the nodes' links too.
 fn create_watchers(scenario: &Scenario) -> Vec<Watcher> {
-    let has_watchers = Random::stream(scenario.seed, "watchers").permille(400);
+    let has_watchers = Random::stream(scenario.seed, "watchers").permille(400)
+        && scenario.lone_overload().is_none();
     let count =
         if has_watchers && scenario.limits_data_loss && scenario.runs_store() { 2 } else { 0 };
     (0..count).map(|index| Watcher::new(scenario, scenario.total_clients() + index)).collect()
@@ -134,6 +138,8 @@ struct Simulation {
     /// The client library's dispatchers, through which several clients share one connection.
     dispatchers: Vec<SharedDispatcher>,
     gates: Gates,
+    /// The clients of an overload.
+    load: Load,
     /// The watch clients. Their client indexes in the network follow those of `clients`.
     watchers: Vec<Watcher>,
     /// The clients that test permissions. Their client indexes follow those of `watchers`.
@@ -145,7 +151,7 @@ struct Simulation {
     /// `None` if the nodes run the key-value store.
     custom_machine: Option<CustomMachineHooks>,
     /// All entries that any node has written. They are recorded only if the final checks replay the
-    /// log: with a custom state machine, Redis or etcd workers, or gates.
+    /// log: with a custom state machine, Redis or etcd workers, gates, or an overload.
     written_batches: Vec<Batch>,
     faults: FaultInjector,
     /// Failover drills: single faults that hit the leader of a healthy cluster.
@@ -206,6 +212,7 @@ impl Simulation {
                 .collect(),
             dispatchers: SharedDispatcher::create_all(scenario),
             gates: Gates::new(scenario),
+            load: Load::new(scenario),
             auth_clients: AuthClient::create_all(
                 scenario,
                 scenario.total_clients() + watchers.len(),
@@ -258,7 +265,8 @@ impl Simulation {
             self.network.borrow_mut().hosts[host_id].is_firewalled = true;
             self.log_event(Some(host_id), || "accepts no inbound connections".to_owned());
         }
-        if self.scenario.accident().is_none() {
+        self.schedule_overload();
+        if self.scenario.accident().is_none() && self.scenario.lone_overload().is_none() {
             self.queue.push(self.scenario.duration.as_nanos() as u64, SimEvent::Heal);
         }
         self.schedule_bootstrap_faults();
@@ -328,6 +336,9 @@ impl Simulation {
                 self.on_lineage_work_done(host_id, generation)
             }
             SimEvent::JobDone { host_id, generation } => self.on_job_done(host_id, generation),
+            SimEvent::SlowJobDone { host_id, generation } => {
+                self.on_slow_job_done(host_id, generation)
+            }
             SimEvent::SnapshotJobDone { host_id, generation } => {
                 self.on_snapshot_job_done(host_id, generation)
             }
@@ -349,6 +360,11 @@ impl Simulation {
             SimEvent::GateTimer { index, timer_generation } => {
                 self.on_gate_timer(index, timer_generation)
             }
+            SimEvent::LoadTimer { index, timer_generation } => {
+                self.on_load_timer(index, timer_generation)
+            }
+            SimEvent::StartOverload => self.start_overload(),
+            SimEvent::EndOverload => self.end_overload(),
             SimEvent::Fault => {
                 self.inject_random_fault();
                 self.schedule_next_fault();
@@ -392,6 +408,9 @@ impl Simulation {
                         self.run_client(client, Some(readiness.connection_id))
                     }
                     SocketOwner::Dispatcher(index) => self.run_dispatcher(index),
+                    SocketOwner::Load(index) => {
+                        self.wake_load_source(index, readiness.connection_id)
+                    }
                     SocketOwner::Gate(index) => self.wake_gate(index, readiness.connection_id),
                 }
             }

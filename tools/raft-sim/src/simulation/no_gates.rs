@@ -1,7 +1,18 @@
 //! A stub that replaces `gates.rs` without the `store` feature, where simulations have no gates
 //! (Redis proxies).
 
+use super::overload::LoadSource;
+use super::scenario::OverloadPlan;
 use super::{Scenario, Simulation};
+
+pub(super) const fn create_load_source(
+    _: &Scenario,
+    _: OverloadPlan,
+    _index: usize,
+    _interval: u64,
+) -> Option<Box<dyn LoadSource>> {
+    None
+}
 
 pub(super) struct Gates;
 

@@ -166,8 +166,9 @@ impl Simulation {
             }
             SimulationPhase::Draining => {
                 let pending_work = self.gates.pending_work();
-                let all_idle =
-                    self.clients.iter().all(SimClient::is_idle) && pending_work.is_none();
+                let all_idle = self.clients.iter().all(SimClient::is_idle)
+                    && self.load.history.is_idle()
+                    && pending_work.is_none();
                 if self.has_converged() && all_idle {
                     return self.run_final_checks();
                 }
@@ -265,6 +266,9 @@ impl Simulation {
         let hashes: Vec<u128> = self.member_drivers().map(Driver::state_hash).collect();
         if hashes.iter().any(|hash| *hash != hashes[0]) {
             return self.report_violation(format!("the final states differ: {hashes:x?}"));
+        }
+        if let Err(message) = self.check_load_outcomes() {
+            return self.report_violation(message);
         }
         #[cfg(feature = "store")]
         if self.scenario.runs_store()

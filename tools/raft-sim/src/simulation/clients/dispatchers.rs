@@ -13,7 +13,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_client::{ClientRequest, Dispatcher, Endpoint, HandshakeOptions, Options};
+use raft_client::{ClientRequest, Dispatcher, Endpoint, HandshakeOptions, LeaderInfo, Options};
 use raft_model::{StartNumber, Time};
 
 use super::auth::client_auth;
@@ -49,7 +49,7 @@ pub(crate) struct SharedDispatcher {
     socket_owner: SocketOwner,
     /// The dispatcher returns each result with the tag of its request, which here is the index of
     /// the client.
-    dispatcher: Dispatcher<SimStream, usize>,
+    pub(crate) dispatcher: Dispatcher<SimStream, usize>,
     /// Reports the leader to the dispatcher when its current node is unresponsive.
     leader_probe: Arc<SimLeaderProbe>,
     /// The socket that is connecting. Once connected, it is handed to the dispatcher.
@@ -71,11 +71,18 @@ pub(super) fn dispatcher_for_client(scenario: &Scenario, client_index: usize) ->
 impl SharedDispatcher {
     pub(crate) fn create_all(scenario: &Scenario) -> Vec<SharedDispatcher> {
         let count = if scenario.has_fault(Fault::Dispatchers) { DISPATCHER_COUNT } else { 0 };
-        (0..count).map(|index| SharedDispatcher::new(scenario, index)).collect()
+        let create = |index| {
+            let mut rng = Random::stream(scenario.seed, &format!("dispatcher {index}"));
+            SharedDispatcher::new(scenario, SocketOwner::Dispatcher(index), &mut rng)
+        };
+        (0..count).map(create).collect()
     }
 
-    fn new(scenario: &Scenario, index: usize) -> SharedDispatcher {
-        let mut rng = Random::stream(scenario.seed, &format!("dispatcher {index}"));
+    pub(crate) fn new(
+        scenario: &Scenario,
+        socket_owner: SocketOwner,
+        rng: &mut Random,
+    ) -> SharedDispatcher {
         let options = Options::new(endpoints(scenario));
         let handshake = HandshakeOptions::new(Some("simulated"), StartNumber(rng.next_u64()));
         let handshake = handshake.with_auth(&client_auth(scenario));
@@ -83,7 +90,7 @@ impl SharedDispatcher {
         let dispatcher =
             Dispatcher::with_probe(options, handshake, rng.next_u64(), Some(leader_probe.clone()));
         SharedDispatcher {
-            socket_owner: SocketOwner::Dispatcher(index),
+            socket_owner,
             dispatcher,
             leader_probe,
             dialing_stream: None,
@@ -93,7 +100,14 @@ impl SharedDispatcher {
     }
 
     /// Reads responses, handles timeouts and sends requests.
-    fn run_iteration(&mut self, network: &SharedNetwork, now: Time) {
+    pub(crate) fn run_iteration(
+        &mut self,
+        network: &SharedNetwork,
+        leader: Option<LeaderInfo>,
+        now: u64,
+    ) {
+        let now = Time::from_nanos(now);
+        self.leader_probe.set_leader(leader);
         self.finish_dialing();
         self.dispatcher.read();
         self.dispatcher.handle_timeout(now);
@@ -153,8 +167,8 @@ impl Simulation {
 
     /// Runs one iteration of a dispatcher, and delivers the results to its clients.
     pub(crate) fn run_dispatcher(&mut self, index: usize) {
-        self.dispatchers[index].leader_probe.set_leader(self.visible_leader());
-        self.dispatchers[index].run_iteration(&self.network, Time::from_nanos(self.now));
+        let leader = self.visible_leader();
+        self.dispatchers[index].run_iteration(&self.network, leader, self.now);
         while let Some((client, result)) = self.dispatchers[index].dispatcher.take_completed() {
             let shared = &mut self.dispatchers[index];
             shared.in_flight_count -= 1;

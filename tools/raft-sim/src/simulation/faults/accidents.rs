@@ -389,8 +389,8 @@ impl Simulation {
     ) -> bool {
         self.process_network_events();
         let deadline = self.now + duration;
-        // The queue must not run empty, so schedule a wake-up. This event injects nothing in an
-        // accident run, which has no random faults, or after the faults have ended.
+        // The queue must not run empty, so schedule a wake-up. This event injects nothing in a
+        // run without random faults, or after the faults have ended.
         self.queue.push(deadline, SimEvent::FollowUpFault);
         while self.now < deadline && self.violation.is_none() && !condition(self) {
             self.advance();

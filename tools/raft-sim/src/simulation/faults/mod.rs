@@ -29,7 +29,7 @@ use super::{Fault, Scenario, Simulation, SimulationPhase};
 const ISOLATING_FAULTS: [Fault; 4] = [Fault::Crashes, Fault::PowerCuts, Fault::Pauses, Fault::Cuts];
 
 /// The faults that last for the whole simulation or have their own schedule.
-const SEPARATELY_SCHEDULED_FAULTS: [Fault; 19] = [
+const SEPARATELY_SCHEDULED_FAULTS: [Fault; 20] = [
     Fault::Delays,
     Fault::DiskErrors,
     Fault::FullDisks,
@@ -49,6 +49,7 @@ const SEPARATELY_SCHEDULED_FAULTS: [Fault; 19] = [
     Fault::AutoJoins,
     Fault::Accidents,
     Fault::Copies,
+    Fault::Overloads,
 ];
 
 #[derive(Debug)]

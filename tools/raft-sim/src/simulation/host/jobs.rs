@@ -58,8 +58,9 @@ impl Simulation {
     /// Returns a random job duration in nanoseconds, and whether it counts as long.
     fn choose_job_duration(&mut self) -> (u64, bool) {
         let election_timeout = self.faults.election_timeout;
-        let is_long =
-            self.phase == SimulationPhase::Faulty && self.job_rng.permille(LONG_JOB_PERMILLE);
+        let is_long = self.phase == SimulationPhase::Faulty
+            && self.scenario.lone_overload().is_none()
+            && self.job_rng.permille(LONG_JOB_PERMILLE);
         let long_nanos = (election_timeout / 8, 4 * election_timeout);
         let (min, max) = if is_long { long_nanos } else { TYPICAL_JOB_NANOS };
         (self.job_rng.log_uniform(min, max), is_long)
@@ -128,14 +129,31 @@ impl Simulation {
         }
         // Only jobs of a custom state machine read the elapsed time, after each command or query.
         let mut elapsed = Duration::ZERO;
+        let slow_entry_time = self.scenario.slow_entry_time();
         let report = job.run(&mut || {
             self.maybe_persist_machine_files(host_id);
-            elapsed += Duration::from_millis(self.job_rng.below(MAX_CALL_MILLIS));
+            elapsed += slow_entry_time
+                .unwrap_or_else(|| Duration::from_millis(self.job_rng.below(MAX_CALL_MILLIS)));
             elapsed
         });
         self.maybe_persist_machine_files(host_id);
-        self.hosts[host_id].process.reports.push(WorkerReport::Executed(report));
+        let (process, report) = (&mut self.hosts[host_id].process, WorkerReport::Executed(report));
+        if slow_entry_time.is_some() {
+            process.slow_job_report = Some(report);
+            let at = self.now + elapsed.as_nanos() as u64;
+            return self.queue.push(at, SimEvent::SlowJobDone { host_id, generation });
+        }
+        process.reports.push(report);
         self.schedule_iteration(host_id, self.now);
+    }
+
+    /// Reports the result of a job, once the time that it has measured has really passed.
+    pub(crate) fn on_slow_job_done(&mut self, host_id: usize, generation: u64) {
+        let host = &mut self.hosts[host_id];
+        if host.generation == generation {
+            host.process.reports.extend(host.process.slow_job_report.take());
+            self.schedule_iteration(host_id, self.now);
+        }
     }
 
     /// Randomly decides whether to extend the job of a deposed leader. The caller then disrupts the

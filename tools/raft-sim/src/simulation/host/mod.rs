@@ -27,6 +27,7 @@ use super::faults::auto_joins::LeaderView;
 use super::faults::bootstraps::initial_bootstrap_mode;
 use super::invariants::admission::AdmissionChecker;
 use super::invariants::forks::{DirectoryView, ProcessView};
+use super::invariants::retries::RetryChecker;
 use super::network::socket_addr;
 use super::scenario::{Fault, Scenario};
 use crate::disk::SimulatedDisk;
@@ -104,6 +105,8 @@ pub(crate) struct ProcessState {
     pub(crate) lineage_report: Option<WorkerReport>,
     /// The job of the executor thread, which runs commands outside the event loop.
     pub(crate) job: Option<RunningJob>,
+    /// The report of a job whose time on a slow state machine hasn't passed yet.
+    pub(crate) slow_job_report: Option<WorkerReport>,
     /// The job of the snapshot thread.
     pub(crate) snapshot_job: Option<Job>,
     /// When the log thread first attempted its current work. Work is retried while the disk is
@@ -111,6 +114,8 @@ pub(crate) struct ProcessState {
     pub(crate) log_busy_since: Option<u64>,
     /// What the process must know about its peers.
     pub(crate) admission: AdmissionChecker,
+    /// The numbered writes that the process has appended as leader.
+    pub(crate) retries: RetryChecker,
     /// The state of the process at the last check.
     pub(crate) view: ProcessView,
     /// The host id and generation of each peer process that could prove, when this process started,

@@ -260,6 +260,12 @@ impl Simulation {
             busy_until = busy_until.max(until);
         }
         host.busy_until = busy_until;
+        if let Some(driver) =
+            host.driver().filter(|driver| driver.raft().leadership_term().is_some())
+        {
+            let (last, applied) = (driver.raft().last_log_id(), driver.state().applied().index);
+            host.process.retries.record_iteration(last, applied);
+        }
         self.start_background_work(host_id);
         self.check_after_iteration(host_id);
         if let Err(exit) = result {
@@ -306,6 +312,10 @@ impl Simulation {
 
     fn start_log_work(&mut self, host_id: usize, work: LogWork) {
         self.report_if_failed(host_id, self.check_feature_levels(host_id, &work));
+        if let LogWork::Write { batches, .. } = &work {
+            let result = self.hosts[host_id].process.retries.check_written(batches);
+            self.report_if_failed(host_id, result);
+        }
         self.maybe_stall_idle_follower(host_id, &work);
         let is_reset = matches!(work, LogWork::Reset { .. });
         let is_overwrite = self.overwrites_entries(host_id, &work);
@@ -318,7 +328,8 @@ impl Simulation {
             batches.iter().for_each(|batch| self.history.expiry.record_write(batch, started_at));
             let will_replay_log = self.custom_machine.is_some()
                 || self.scenario.worker_count() > 0
-                || self.scenario.has_gates();
+                || self.scenario.has_gates()
+                || self.scenario.overload.is_some();
             self.written_batches.extend(batches.iter().filter(|_| will_replay_log).cloned());
         }
         host.disk.start_work(started_at);

@@ -56,9 +56,7 @@ impl SimStream {
                     Some(WireTap::new(TapDirection::FromHost(address_index))),
                 )
             }
-            SocketOwner::Client(_) | SocketOwner::Dispatcher(_) | SocketOwner::Gate(_) => {
-                (None, None)
-            }
+            _ => (None, None),
         };
         Some(SimStream {
             network: Rc::clone(network),
@@ -207,6 +205,7 @@ impl Io for SimIo {
                 SocketAddr::from(([10, 0, 2, index as u8 + 1], 40_000))
             }
             SocketOwner::Gate(index) => SocketAddr::from(([10, 0, 3, index as u8 + 1], 40_000)),
+            SocketOwner::Load(index) => SocketAddr::from(([10, 0, 4, index as u8 + 1], 40_000)),
         };
         let (direction, inbound_tap) = match dialer {
             SocketOwner::Host(host_id) => {
@@ -216,9 +215,7 @@ impl Io for SimIo {
                     Some(WireTap::new(TapDirection::FromHost(host_id))),
                 )
             }
-            SocketOwner::Client(_) | SocketOwner::Dispatcher(_) | SocketOwner::Gate(_) => {
-                (TapDirection::ToClient, None)
-            }
+            _ => (TapDirection::ToClient, None),
         };
         let outbound_tap = Some(WireTap::new(direction));
         let network = Rc::clone(&self.network);

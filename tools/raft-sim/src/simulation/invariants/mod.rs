@@ -12,6 +12,7 @@ mod leases;
 pub(super) mod ledger_set;
 mod queue_limits;
 pub(super) mod quorum;
+pub(super) mod retries;
 pub(super) mod tap;
 pub(super) mod voter_checks;
 

@@ -22,11 +22,12 @@ impl Network {
                 self.notify_readiness(connection_id, 0, false, true);
             }
             NetworkEvent::Data { connection_id, direction, bytes, .. } => {
-                self.on_data(connection_id, direction, bytes);
+                self.transmit(connection_id, direction, bytes);
             }
             NetworkEvent::Fin { connection_id, direction, .. } => {
-                self.on_fin(connection_id, direction)
+                self.transmit_fin(connection_id, direction)
             }
+            NetworkEvent::Packet { host_id, len } => self.on_packet(host_id, len),
             NetworkEvent::Reset { connection_id, side } => {
                 self.fail_socket(connection_id, side, ErrorKind::ConnectionReset)
             }
@@ -75,7 +76,7 @@ impl Network {
         self.schedule(NetworkEvent::SynAck(connection_id));
     }
 
-    fn on_data(&mut self, connection_id: usize, direction: usize, bytes: Box<[u8]>) {
+    pub(super) fn on_data(&mut self, connection_id: usize, direction: usize, bytes: Box<[u8]>) {
         let Some(connection) = &self.connections[connection_id] else { return };
         let (from, to) =
             (connection.sockets[direction].owner, connection.sockets[1 - direction].owner);
@@ -116,7 +117,7 @@ impl Network {
         }
     }
 
-    fn on_fin(&mut self, connection_id: usize, direction: usize) {
+    pub(super) fn on_fin(&mut self, connection_id: usize, direction: usize) {
         let Some(connection) = &self.connections[connection_id] else { return };
         let (from, to) =
             (connection.sockets[direction].owner, connection.sockets[1 - direction].owner);

@@ -10,6 +10,7 @@
 //! 1). All times are in nanoseconds.
 
 mod delivery;
+mod egress;
 mod sockets;
 mod types;
 
@@ -17,6 +18,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 
+pub(crate) use self::egress::EgressLimit;
 pub(crate) use self::types::{NetworkConditions, NetworkEvent, ReadinessEvent, SocketOwner};
 use super::random::Random;
 
@@ -47,6 +49,10 @@ struct SocketState {
 struct Pipe {
     recv_buffer: VecDeque<u8>,
     in_flight_bytes: usize,
+    /// The part of the bytes in flight that waits for the sender's link.
+    unsent: VecDeque<u8>,
+    /// Whether the FIN waits behind `unsent`.
+    is_fin_unsent: bool,
     retransmit_queue: VecDeque<Box<[u8]>>,
     last_arrival_at: u64,
     /// Whether the sender has shut down its write half.
@@ -84,12 +90,15 @@ pub(crate) struct NetworkHost {
     /// The zero-based index of the node that runs on the host.
     pub(crate) node_index: usize,
     accept_backlog: VecDeque<usize>,
+    /// The connection ids and directions that wait for the host's link. The first one is using it.
+    senders: VecDeque<(usize, usize)>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Network {
     pub(crate) now: u64,
     pub(crate) conditions: NetworkConditions,
+    pub(crate) egress_limit: Option<EgressLimit>,
     pub(crate) hosts: Vec<NetworkHost>,
     /// The id of the host at each address index, if any.
     pub(crate) host_by_address: Vec<Option<usize>>,
@@ -112,6 +121,7 @@ impl Network {
         Network {
             now: 0,
             conditions,
+            egress_limit: None,
             hosts: (0..host_count)
                 .map(|node_index| NetworkHost { node_index, ..NetworkHost::default() })
                 .collect(),
@@ -234,7 +244,7 @@ impl Network {
     pub(crate) fn peer_host(&self, connection_id: usize, side: usize) -> Option<usize> {
         match self.connections[connection_id].as_ref()?.sockets[1 - side].owner {
             SocketOwner::Host(host_id) => Some(host_id),
-            SocketOwner::Client(_) | SocketOwner::Dispatcher(_) | SocketOwner::Gate(_) => None,
+            _ => None,
         }
     }
 
@@ -289,7 +299,7 @@ pub(crate) fn to_address_index(address: SocketAddr) -> usize {
 mod tests {
     use super::*;
 
-    fn reliable_network() -> Network {
+    pub(super) fn reliable_network() -> Network {
         let conditions = NetworkConditions { split_permille: 0, ..NetworkConditions::BASELINE };
         let mut network = Network::new(2, conditions, Random::stream(1, "network"));
         for host in &mut network.hosts {
@@ -299,7 +309,7 @@ mod tests {
     }
 
     /// Processes all events up to `deadline`.
-    fn run_until(network: &mut Network, deadline: u64) {
+    pub(super) fn run_until(network: &mut Network, deadline: u64) {
         while let Some(next_index) =
             (0..network.scheduled_events.len()).min_by_key(|i| network.scheduled_events[*i].0)
             && network.scheduled_events[next_index].0 <= deadline

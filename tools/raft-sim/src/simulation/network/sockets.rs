@@ -48,7 +48,7 @@ impl Network {
     pub(super) fn current_generation(&self, owner: SocketOwner) -> u64 {
         match owner {
             SocketOwner::Host(host_id) => self.hosts[host_id].generation,
-            SocketOwner::Client(_) | SocketOwner::Dispatcher(_) | SocketOwner::Gate(_) => 0,
+            _ => 0,
         }
     }
 
@@ -148,12 +148,17 @@ impl Network {
         if let Some(kind) = connection.sockets[side].error {
             return Err(kind.into());
         }
+        let send_buffer_bytes = match (connection.sockets[side].owner, self.egress_limit) {
+            (SocketOwner::Host(_), Some(limit)) => limit.send_buffer_bytes,
+            _ => usize::MAX,
+        };
         let pipe = &mut connection.pipes[side];
         let queued_bytes: usize = pipe.retransmit_queue.iter().map(|bytes| bytes.len()).sum();
         let capacity = self
             .conditions
             .window_bytes
-            .saturating_sub(pipe.in_flight_bytes + pipe.recv_buffer.len() + queued_bytes);
+            .saturating_sub(pipe.in_flight_bytes + pipe.recv_buffer.len() + queued_bytes)
+            .min(send_buffer_bytes.saturating_sub(pipe.in_flight_bytes + queued_bytes));
         if capacity == 0 {
             pipe.is_writer_blocked = true;
             return Err(ErrorKind::WouldBlock.into());

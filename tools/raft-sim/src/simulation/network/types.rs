@@ -11,6 +11,8 @@ pub(crate) enum SocketOwner {
     Dispatcher(usize),
     /// A gate, the proxy for Redis clients.
     Gate(usize),
+    /// A client or gate that takes part in an overload.
+    Load(usize),
 }
 
 /// The latency, bandwidth and fragmentation of the network.
@@ -54,6 +56,8 @@ pub(crate) enum NetworkEvent {
     Data { connection_id: usize, direction: usize, bytes: Box<[u8]>, sent_at: u64 },
     /// The end of the stream reaches the receiver.
     Fin { connection_id: usize, direction: usize, sent_at: u64 },
+    /// A host's link has carried a packet of this length.
+    Packet { host_id: usize, len: usize },
     /// A connection reset reaches `side`.
     Reset { connection_id: usize, side: usize },
     /// The retransmission timer fires.

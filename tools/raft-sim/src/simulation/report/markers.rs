@@ -26,6 +26,10 @@ const MARKERS: &[Marker] = &[
     log(LogEvent::LeaderSilent, LeaderPortClosed.as_str(), "finds its leader's port closed"),
     log(LogEvent::LeaderSilent, LeaderRestarted.as_str(), "finds its leader restarted"),
     ("world", "drill", "has a drill"),
+    ("world", "overloaded link", "copes with an overloaded link"),
+    ("world", "overloaded disk", "copes with an overloaded disk"),
+    ("world", "overloaded state machine", "copes with an overloaded state machine"),
+    ("world", "overloaded among faults", "is overloaded among other faults"),
     // This is also a substring of `DiskStalledWithoutSuccessor`.
     log(LogEvent::Role, DiskStalled.as_str(), "steps down because of its disk"),
     log(LogEvent::LeaderLost, "", "loses sight of its leader"),

@@ -5,6 +5,7 @@
 //! creates its own stream returns the same value on every call. `permille(n)` is true with
 //! probability `n / 1000`.
 
+mod overload;
 mod sampling;
 
 use std::fmt;
@@ -13,6 +14,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use raft_state::kv::FEATURE_LEVEL;
 
+pub(crate) use self::overload::{Bottleneck, OverloadPlan, SLOW_MACHINE_NAME};
 use self::sampling::{
     choose_faults, choose_spare_count, generate_network_conditions, generate_short_log_settings,
     generate_snapshot_settings, min_duration_secs,
@@ -115,6 +117,10 @@ pub enum Fault {
     /// Rollbacks, clones of one or all nodes, power losses, partitions and member replacements in
     /// random order, so that the log often forks. Excludes all other faults.
     Copies,
+    /// Clients offer more than ten times what the links, the disks or the state machine can take.
+    /// If this is the only fault, throughput and latency are checked. A list of allowed faults that
+    /// names it enables it for every seed.
+    Overloads,
 }
 
 /// The faults that a calm scenario (see `is_calm`) may have. It always has the first two, so that
@@ -154,7 +160,7 @@ impl Fault {
             Fault::AutoJoins => 120,
             // Most simulations should run only the newest version.
             Fault::Upgrades => 200,
-            Fault::Drills | Fault::Archives => 40,
+            Fault::Drills | Fault::Archives | Fault::Overloads => 40,
             Fault::Accidents | Fault::Copies => 60,
             Fault::Gates => 250,
             Fault::Etcd | Fault::Priorities | Fault::SlowReplays => 300,
@@ -179,6 +185,14 @@ pub struct ScenarioOverrides {
     /// a cluster can survive, in which case nodes must stop serving and the cluster needn't recover
     /// at the end.
     pub allows_any_data_loss: bool,
+}
+
+impl ScenarioOverrides {
+    /// Whether the seed chooses the nodes and clients, and data loss is limited. The scenarios that
+    /// exclude other faults need that.
+    const fn keeps_cluster_defaults(&self) -> bool {
+        self.node_count.is_none() && self.client_count.is_none() && !self.allows_any_data_loss
+    }
 }
 
 /// The parameters of a simulation, derived from its seed.
@@ -219,6 +233,7 @@ pub struct Scenario {
     pub(crate) has_short_logs: bool,
     /// Whether replays are slow, and only crashes and shutdowns can keep clients waiting.
     pub(crate) is_calm: bool,
+    pub(crate) overload: Option<OverloadPlan>,
     pub(crate) key_count: u64,
     pub(crate) value_bytes: u64,
     /// A client's mean think time between two operations.
@@ -262,8 +277,7 @@ impl Scenario {
         let election_ms = rng.log_uniform(100, 800);
         let seconds = if is_low_traffic { rng.between(60, 300) } else { rng.between(3, 20) };
         let seconds = seconds.max(min_duration_secs(&faults));
-        let has_delays = faults.contains(&Fault::Delays);
-        let network_conditions = generate_network_conditions(&mut rng, election_ms, has_delays);
+        let network_conditions = generate_network_conditions(&mut rng, election_ms, &faults);
         let segment_bytes = rng.log_uniform(8 << 10, 256 << 10) & !4095;
         let segment_bytes = if has_short_logs {
             8 << 10
@@ -315,6 +329,7 @@ impl Scenario {
                 * if is_low_traffic { 20 } else { 1 },
             has_short_logs,
             is_calm,
+            overload: None,
             key_count: rng.log_uniform(2, 64),
             value_bytes: if has_short_logs { 4096 } else { rng.log_uniform(8, max_value_bytes) },
             think_nanos: if has_short_logs && !is_low_traffic {
@@ -324,6 +339,7 @@ impl Scenario {
             },
             sync_latency_us: (rng.log_uniform(50, 400), rng.log_uniform(400, 4000)),
         }
+        .with_overload(overrides)
     }
 
     /// Generates the scenario for a custom state machine. It always has crashes and partitions, and
@@ -482,6 +498,7 @@ impl fmt::Display for Scenario {
             self.duration,
             self.election_timeout,
             self.segment_bytes
-        )
+        )?;
+        self.overload.map_or(Ok(()), |plan| write!(f, ", {plan:?}"))
     }
 }

@@ -18,23 +18,33 @@ pub(super) fn choose_faults(
     short_log_rng: &mut Random,
 ) -> (Vec<Fault>, bool) {
     // Each fault has its own random stream, so that a new kind doesn't affect the others.
-    let is_selected =
+    let is_drawn =
         |fault: &Fault| Random::stream(seed, &fault.name()).permille(fault.probability_permille());
+    // Overloads are too rare to sweep for, so naming them in a list enables them.
+    let names_overloads = overrides.faults.as_ref().is_some_and(|faults| {
+        faults.contains(&Fault::Overloads) && faults.len() < Fault::all().len()
+    });
+    let is_selected = |fault: &Fault| match fault {
+        Fault::Overloads => !overrides.allows_any_data_loss && (names_overloads || is_drawn(fault)),
+        _ => is_drawn(fault),
+    };
     let is_allowed =
         |fault: &Fault| overrides.faults.as_ref().is_none_or(|faults| faults.contains(fault));
     // `Drills` and each of the `exclusive_faults` below rule out all other faults.
     if is_selected(&Fault::Drills) && is_allowed(&Fault::Drills) {
         return (vec![Fault::Drills], false);
     }
-    let uses_defaults = overrides.node_count.is_none()
-        && overrides.client_count.is_none()
-        && !overrides.allows_any_data_loss;
+    let uses_defaults = overrides.keeps_cluster_defaults();
     let exclusive_faults = [Fault::Accidents, Fault::Archives, Fault::Copies];
     for fault in exclusive_faults {
         let is_requested = overrides.faults.as_deref() == Some(&[fault]);
         if uses_defaults && (is_requested || is_selected(&fault) && is_allowed(&fault)) {
             return (vec![fault], false);
         }
+    }
+    let may_be_alone = uses_defaults && !names_overloads && is_allowed(&Fault::Overloads);
+    if may_be_alone && is_drawn(&Fault::Overloads) && Random::stream(seed, "alone").flip_coin() {
+        return (vec![Fault::Overloads], false);
     }
     let is_selected = |fault: &Fault| !exclusive_faults.contains(fault) && is_selected(fault);
     let has_slow_replays = is_selected(&Fault::SlowReplays) && is_allowed(&Fault::SlowReplays);
@@ -61,6 +71,7 @@ pub(super) fn choose_faults(
             Fault::Gates,
             Fault::SlowReplays,
             Fault::AutoJoins,
+            Fault::Overloads,
         ];
         faults.retain(|fault| always_kept.contains(fault) || short_log_rng.permille(500));
     }
@@ -127,7 +138,7 @@ pub(super) fn generate_short_log_settings(rng: &mut Random) -> SnapshotSettings 
 pub(super) fn generate_network_conditions(
     rng: &mut Random,
     election_ms: u64,
-    has_delays: bool,
+    faults: &[Fault],
 ) -> NetworkConditions {
     // The delay varies by up to 5% of the election timeout, and a spike lasts up to four election
     // timeouts.
@@ -138,7 +149,7 @@ pub(super) fn generate_network_conditions(
     let nanos_per_byte = rng.log_uniform(1, 2000);
     let window_bytes = rng.log_uniform(4 << 10, 256 << 10) as usize;
     let split_permille = rng.log_uniform(1, 500);
-    if has_delays {
+    if faults.contains(&Fault::Delays) {
         NetworkConditions {
             delay_nanos: (min_delay_nanos, max_delay_nanos),
             spike_permille,
