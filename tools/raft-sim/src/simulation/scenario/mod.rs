@@ -257,7 +257,7 @@ impl Scenario {
     #[must_use]
     #[cfg(feature = "store")]
     pub fn generate(seed: u64, overrides: &ScenarioOverrides) -> Scenario {
-        Scenario::generate_for(None, seed, overrides)
+        Scenario::generate_for(None, seed, overrides).with_overload(overrides)
     }
 
     fn generate_for(
@@ -339,7 +339,6 @@ impl Scenario {
             },
             sync_latency_us: (rng.log_uniform(50, 400), rng.log_uniform(400, 4000)),
         }
-        .with_overload(overrides)
     }
 
     /// Generates the scenario for a custom state machine. It always has crashes and partitions, and
