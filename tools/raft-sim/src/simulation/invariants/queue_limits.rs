@@ -5,6 +5,7 @@ use raft_wire::MAX_BULK_FRAME_BYTES;
 
 use super::CheckError;
 use crate::simulation::Simulation;
+use crate::simulation::scenario::GATE_BATCH_BYTES;
 
 /// The maximum number of bytes, other than entries, that may be queued for a peer. It is also the
 /// amount queued for a client at which the node stops reading from that client.
@@ -37,7 +38,9 @@ impl Simulation {
         let Some(server) = self.hosts[host_id].server.as_ref() else { return Ok(()) };
         let extra_bytes = if self.scenario.has_long_history() { LARGE_VALUES_BYTES } else { 0 };
         // An entry is never split, so a large entry produces a larger frame.
-        let max_frame = MAX_BULK_FRAME_BYTES as u64 + extra_bytes;
+        let has_redis_load = self.scenario.overload.is_some_and(|plan| plan.has_redis_load);
+        let batch_bytes = if has_redis_load { GATE_BATCH_BYTES } else { 0 };
+        let max_frame = MAX_BULK_FRAME_BYTES as u64 + extra_bytes.max(batch_bytes);
         let max_poll = if self.scenario.has_long_history() { MAX_POLL_BYTES } else { 0 };
         let max_response = MAX_RESPONSE_BYTES + max_poll + extra_bytes as usize;
         let window = self.scenario.host_max_inflight_bytes(host_id);

@@ -86,8 +86,8 @@ impl LoadHistory {
         self.writes.push(LoadWrite { client, kind, sent_at: now, result: None });
         self.pending_count += 1;
         let padding = "v".repeat(kind.padding_bytes() as usize);
-        // The linearizability check skips the keys from "t" on.
-        (id, format!("zload{}", id % KEY_COUNT), format!("{ID_PREFIX}{id};{padding}"))
+        // The linearizability check skips the keys from "t" on, and etcd clients use "y" and "z".
+        (id, format!("uload{}", id % KEY_COUNT), format!("{ID_PREFIX}{id};{padding}"))
     }
 
     pub(crate) fn finish(&mut self, id: usize, outcome: Outcome, now: u64) {

@@ -9,7 +9,7 @@ use raft_state::kv::{Command, Operation, SESSION_WINDOW, SessionHeader, SessionI
 use raft_wire::ReplyBody;
 
 use super::history::{Outcome, WriteKind};
-use super::{Arrivals, BYSTANDER_INTERVAL, LoadContext, LoadLevel, LoadSource};
+use super::{Arrivals, BYSTANDER_INTERVAL, LoadContext, LoadLevel, LoadSource, SECOND};
 use crate::simulation::clients::dispatchers::SharedDispatcher;
 use crate::simulation::network::SocketOwner;
 use crate::simulation::random::Random;
@@ -77,6 +77,10 @@ pub(super) fn create_sources(
     if plan.has_native_load {
         let (min, max) = SINGLE_CLIENT_COUNT;
         let single_count = Random::stream(scenario.seed, "single clients").log_uniform(min, max);
+        // If a small write costs as much as a bulk write, these clients look just like bystanders.
+        // No order of service could give a response within a second to any number of them.
+        let small_write_cost = plan.cost_nanos(0).max(1);
+        let single_count = single_count.min(SECOND / 2 / small_write_cost);
         roles.extend([Role::Pipelined; PIPELINED_CLIENT_COUNT as usize]);
         roles.extend((0..single_count).map(|_| Role::Single));
     }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use raft_state::kv::FEATURE_LEVEL;
 
-pub(crate) use self::overload::{Bottleneck, OverloadPlan, SLOW_MACHINE_NAME};
+pub(crate) use self::overload::{Bottleneck, GATE_BATCH_BYTES, OverloadPlan, SLOW_MACHINE_NAME};
 use self::sampling::{
     choose_faults, choose_spare_count, generate_network_conditions, generate_short_log_settings,
     generate_snapshot_settings, min_duration_secs,

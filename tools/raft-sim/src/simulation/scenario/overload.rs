@@ -10,6 +10,9 @@ use crate::simulation::random::Random;
 /// event loop relies on applying a step in microseconds.
 pub(crate) const SLOW_MACHINE_NAME: &str = "slow";
 
+/// The size up to which a gate puts its clients' writes into one entry.
+pub(crate) const GATE_BATCH_BYTES: u64 = 256 << 10;
+
 /// The resource that limits the throughput.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Bottleneck {
@@ -42,16 +45,22 @@ impl OverloadPlan {
             2 if is_alone => Bottleneck::StateMachine,
             _ => Bottleneck::Link,
         };
-        let (write_bytes, write_ms) = match bottleneck {
-            _ if !is_alone => (rng.between(1 << 10, 2 << 10), rng.between(15, 50)),
-            Bottleneck::StateMachine => (rng.between(256, 2 << 10), rng.between(20, 50)),
-            // Writes must be so large that rejections and block headers use little of the capacity.
-            _ => (rng.between(24 << 10, 48 << 10), rng.between(40, 120)),
-        };
-        let timeout_ms = if is_alone { rng.between(3000, 5000) } else { rng.between(500, 2000) };
         let allows_gate =
             bottleneck != Bottleneck::StateMachine && !scenario.has_fault(Fault::Upgrades);
         let client_mix = scenario.seed / 3 % 3;
+        let has_redis_load = client_mix != 2 && allows_gate;
+        let (write_bytes, write_ms) = match bottleneck {
+            _ if !is_alone => (rng.between(1 << 10, 2 << 10), rng.between(15, 50)),
+            Bottleneck::StateMachine => (rng.between(256, 2 << 10), rng.between(20, 50)),
+            // The promises assume that no entry takes over 200 ms, and a gate's batch is one entry.
+            _ if has_redis_load => {
+                let bytes = rng.between(40 << 10, 60 << 10);
+                (bytes, rng.between(140, 190) * bytes / GATE_BATCH_BYTES)
+            }
+            // Writes must be so large that rejections and block headers use little of the capacity.
+            _ => (rng.between(24 << 10, 48 << 10), rng.between(40, 120)),
+        };
+        let timeout_ms = if is_alone { rng.between(3000, 4000) } else { rng.between(500, 2000) };
         OverloadPlan {
             bottleneck,
             is_alone,
@@ -59,7 +68,7 @@ impl OverloadPlan {
             write_nanos: write_ms * 1_000_000,
             timeout: Duration::from_millis(timeout_ms),
             has_native_load: client_mix != 1 || !allows_gate,
-            has_redis_load: client_mix != 2 && allows_gate,
+            has_redis_load,
         }
     }
 
@@ -89,7 +98,7 @@ impl Scenario {
             overload: Some(plan),
             machine_name: has_slow_machine.then_some(SLOW_MACHINE_NAME),
             client_count: 0,
-            duration: overrides.duration.unwrap_or(Duration::from_secs(8)),
+            duration: overrides.duration.unwrap_or(Duration::from_secs(5)),
             election_timeout: Duration::from_millis(500),
             heartbeat_interval: Duration::from_millis(50),
             segment_bytes: 8 << 20,
