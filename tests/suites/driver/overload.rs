@@ -308,3 +308,51 @@ fn write_of_another_user_session_or_number_joins_nothing() {
         assert_eq!(last_index(&mut cluster, leader), index + new_entries);
     }
 }
+
+#[test]
+fn renewal_with_a_short_timeout_may_wait_its_turn() {
+    let (mut cluster, leader) = start_cluster();
+    // The log takes 200 ms for each large write, and so the window grows to 500 ms.
+    let run_slow_commit = |cluster: &mut Cluster| {
+        stall_followers(cluster, leader);
+        cluster.run_ms(200);
+        cluster.stalled_log_threads.clear();
+        cluster.run_ms(2);
+    };
+    cluster.send_as(OTHER, leader, 0, put("large", 200_000));
+    run_slow_commit(&mut cluster);
+    stall_followers(&mut cluster, leader);
+    cluster.send_as(OTHER, leader, 0, put("larger", 1 << 20));
+    cluster.run_ms(300);
+    let renewal = cluster.send(leader, 1000, put("k", 1));
+    run_slow_commit(&mut cluster);
+    assert_eq!(cluster.wait_for_outcome(renewal), "done");
+}
+
+#[test]
+fn client_is_served_again_after_a_long_stall() {
+    let (mut cluster, leader) = start_cluster();
+    stall_followers(&mut cluster, leader);
+    cluster.send_as(OTHER, leader, 0, put("large", 300_000));
+    let shed = cluster.send(leader, 1000, put("k", 1));
+    cluster.run_ms(3000);
+    assert_eq!(cluster.wait_for_outcome(shed), "busy");
+    cluster.stalled_log_threads.clear();
+    cluster.converge();
+    let later = cluster.send(leader, 1000, put("k", 1));
+    assert_eq!(cluster.wait_for_outcome(later), "done");
+}
+
+#[test]
+fn distant_quorum_is_no_overload() {
+    let (mut cluster, leader) = start_cluster();
+    assert_eq!(cluster.write(leader, "k", "v"), "done");
+    for _ in 0..30 {
+        stall_followers(&mut cluster, leader);
+        let request = cluster.send(leader, 0, put("k", 1));
+        cluster.run_ms(150);
+        cluster.stalled_log_threads.clear();
+        assert_eq!(cluster.wait_for_outcome(request), "done");
+    }
+    assert_eq!(overloaded_resource(&mut cluster, leader), None);
+}

@@ -7,6 +7,7 @@ use raft_ctl_core::output::Seconds;
 use serde::Serialize;
 
 use super::Incident;
+use super::cause::CauseCode;
 use super::formatting::{format_millis, format_timestamp};
 
 /// A write outage of this length exceeds the default client timeout.
@@ -42,7 +43,10 @@ impl Incident {
         let is_unplanned_election = self.is_election() && !self.cause().code.is_planned();
         if self.ended_at().is_none() {
             Severity::Ongoing
-        } else if is_unplanned_election || self.downtime_millis() >= MAJOR_DOWNTIME_MILLIS {
+        } else if is_unplanned_election
+            || self.cause().code == CauseCode::WriteOverload
+            || self.downtime_millis() >= MAJOR_DOWNTIME_MILLIS
+        {
             Severity::Major
         } else {
             Severity::Minor
@@ -114,10 +118,12 @@ impl IncidentGroup {
         let first_time = format_timestamp(times.clone().min().unwrap_or_default());
         let last_time = format_timestamp(times.max().unwrap_or_default());
         let total_downtime = format_millis(total_downtime_millis(&self.incidents, all_incidents));
+        let is_overload = incidents[0].cause().code == CauseCode::WriteOverload;
+        let verb = if is_overload { "slowed" } else { "stopped" };
         let mut sentences = incidents[0].sentences().to_vec();
         sentences.push(format!(
             "That was the longest of {} such incidents from {first_time} to {last_time}, which \
-             stopped writes for {total_downtime} in all; --all lists them.",
+             {verb} writes for {total_downtime} in all; --all lists them.",
             incidents.len()
         ));
         vec![sentences]

@@ -9,6 +9,7 @@ mod limits;
 mod order;
 mod overload;
 mod pipelines;
+mod probes;
 mod scripts;
 mod tracking;
 mod transactions;
