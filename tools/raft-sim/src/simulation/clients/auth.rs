@@ -35,11 +35,9 @@ const GUEST_KEY: &[u8] = b"visited";
 const RESPONSE_TIMEOUT_NANOS: u64 = 2_000_000_000;
 
 /// Whether this simulation has users. It has none if committed data may be lost, since permissions
-/// could be lost too. Nor does it if throughput is measured, since a leader rejects all writes while
-/// a permission change is pending, and the admin never stops making changes.
+/// could be lost too.
 pub(super) fn has_users(scenario: &Scenario) -> bool {
-    let is_allowed =
-        scenario.limits_data_loss && scenario.runs_store() && scenario.lone_overload().is_none();
+    let is_allowed = scenario.limits_data_loss && scenario.runs_store();
     is_allowed && Random::stream(scenario.seed, "users").permille(250)
 }
 
