@@ -19,12 +19,12 @@
 mod connecting;
 mod detached;
 mod pending_request;
+mod sending;
 mod stall;
 mod timeouts;
 
 use std::collections::VecDeque;
 use std::io::{Read, Write};
-use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ use raft_wire::{Reply, ReplyBody};
 
 pub(super) use self::detached::DetachedConnection;
 pub(super) use self::pending_request::OrphanedWrite;
-use self::pending_request::{InFlightAttempt, PendingRequest};
+use self::pending_request::PendingRequest;
 use self::stall::{PING_ID, StallDetector};
 use super::connection::{Connection, ConnectionError, ConnectionLostError, ReplyReader};
 use super::request::call::CallAction;
@@ -46,10 +46,6 @@ use super::{
     ClientAuth, ClientError, ClientRequest, Endpoint, HandshakeOptions, LeaderFinder, Options,
     UnknownOutcomeReason,
 };
-
-/// Further writes are *held back* while this much is in flight. On a slow link they would time out
-/// in the socket, with an unknown outcome.
-const MAX_IN_FLIGHT_BYTES: usize = 4 << 20;
 
 /// Executes requests over sockets of type `S`. Each request has a tag of type `T`, which is
 /// returned with its outcome.
@@ -511,39 +507,6 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             }
         }
         None
-    }
-
-    /// Starts an attempt for each queued request, by appending it to the connection's output
-    /// buffer.
-    fn write_queued(&mut self, now: Time) {
-        while let Some(request) = self.requests.get_mut(self.in_flight_count) {
-            if self.in_flight_bytes >= MAX_IN_FLIGHT_BYTES && request.tracker.may_be_held_back() {
-                return self.hold_back_queued();
-            }
-            // `None` means that the request's deadline has passed.
-            let Some(attempt_timeout) = request.tracker.on_connected(now) else {
-                self.give_up(self.in_flight_count);
-                continue;
-            };
-            let connection = self.connection.as_mut().expect("the Sending state has a connection");
-            if let Some(node) =
-                connection.node.as_mut().filter(|_| request.tracker.request.has_effect())
-            {
-                // Before the first write, warn if the cluster isn't the expected one. Taking the
-                // name limits this to once per connection.
-                self.options.check_name(&take(&mut node.cluster_name));
-            }
-            let node_timeout = request.tracker.node_timeout(now, attempt_timeout);
-            request.tracker.request.write_request(
-                &mut connection.channel,
-                request.id,
-                node_timeout,
-            );
-            self.in_flight_bytes += request.tracker.request.payload_len();
-            request.attempt = Some(InFlightAttempt { sent_at: now, attempt_timeout });
-            self.in_flight_count += 1;
-            self.schedule_timeout(now + attempt_timeout);
-        }
     }
 
     /// Finishes the attempt of the request at `index`. Depending on `decision`, the request

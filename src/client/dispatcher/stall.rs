@@ -131,7 +131,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             return;
         };
         let elapsed = now.since(started_at);
-        self.ping_if_needed(elapsed);
+        self.ping_if_needed(now, elapsed);
         if elapsed < PROBE_DELAY {
             self.stall_detector.stall =
                 Some(Stall { started_at, next_check_at: started_at + PROBE_DELAY });
@@ -212,11 +212,16 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     /// Pings the node if it may be processing a long-running request. Without a pong to show that
     /// the node is alive, such a request would be considered lost, and restarted until its
     /// deadline.
-    fn ping_if_needed(&mut self, stalled_for: Duration) {
+    fn ping_if_needed(&mut self, now: Time, stalled_for: Duration) {
+        let timeout = self.options.timeout;
         let may_run_long = |pending: &PendingRequest<T>| {
-            let request = &pending.tracker.request;
-            let is_waiting_write = request.is_write() && stalled_for >= WRITE_PING_DELAY;
-            pending.is_in_flight() && (request.may_run_long() || is_waiting_write)
+            let Some(attempt) = pending.attempt else { return false };
+            // A node responds to a write within its timeout.
+            let is_waiting_write = pending.tracker.request.is_write()
+                && pending.tracker.can_fail_over()
+                && stalled_for >= WRITE_PING_DELAY
+                && now < attempt.sent_at + timeout;
+            pending.tracker.request.may_run_long() || is_waiting_write
         };
         let Some(connection) = &mut self.connection else { return };
         if !self.stall_detector.is_ping_pending && self.requests.iter().any(may_run_long) {

@@ -63,17 +63,6 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         self.finish_attempt(index, decision);
     }
 
-    /// Gives the unsent requests the earlier deadline of requests to an overloaded node.
-    pub(super) fn hold_back_queued(&mut self) {
-        let first_new =
-            self.requests.partition_point(|request| request.id <= self.last_held_back_id);
-        for index in first_new.max(self.in_flight_count)..self.requests.len() {
-            self.requests[index].tracker.on_held_back(&self.endpoint);
-            self.schedule_timeout(self.requests[index].tracker.send_deadline());
-        }
-        self.last_held_back_id = self.last_request_id;
-    }
-
     /// Returns when the node last replied. A reply without a timestamp is stamped with `now`.
     pub(super) fn timestamp_last_reply(&mut self, now: Time) -> Time {
         let time = match self.last_reply {

@@ -9,11 +9,12 @@ use std::time::Duration;
 use raft_model::{Index, Term, Time};
 use raft_state::kv::{CommandRejection, Response};
 use raft_wire::released_text::SUSPECTED_CRASH_PREFIX;
-use raft_wire::{HelloRejection, LeaderHint, RejectionCause, RejectionCode, ReplyBody};
+use raft_wire::{HelloRejection, LeaderHint, RejectionCode, ReplyBody};
 
 use super::ClientRequest;
 use super::call::CallAction;
 use super::outcome::UNEXPECTED_RESPONSE;
+use super::rejection::{is_final_rejection, parse_leader_hint, should_retry_same_node};
 use crate::connection::{ConnectError, ConnectionLostError};
 use crate::routing::leader_finder::{FinderStep, LeaderFinder};
 use crate::session::reopen::SessionDependency;
@@ -577,36 +578,6 @@ fn build_error(
 /// How long a node may be unresponsive before another one is tried.
 pub(crate) fn attempt_timeout(timeout: Duration) -> Duration {
     (timeout / 3).max(MIN_ATTEMPT_TIMEOUT)
-}
-
-/// Whether this rejection rules out a retry.
-fn is_final_rejection(code: RejectionCode, text: &str) -> bool {
-    let needs_operator = matches!(
-        code,
-        RejectionCode::TransferFailed | RejectionCode::ChangeUnderWay | RejectionCode::NoLiveQuorum
-    );
-    // Deletions free up space, but they may have to wait until this request has completed.
-    let is_out_of_space =
-        RejectionCause::from_rejection(code, text).is_some_and(RejectionCause::is_out_of_space);
-    !code.retry_safe() || needs_operator || is_out_of_space
-}
-
-/// Whether the rejecting node is the right one and only needs more time.
-fn should_retry_same_node(code: RejectionCode) -> bool {
-    matches!(
-        code,
-        RejectionCode::Busy
-            | RejectionCode::DiskFull
-            | RejectionCode::NotYet
-            | RejectionCode::NoTarget
-            | RejectionCode::Transferring
-    )
-}
-
-fn parse_leader_hint(hint: &LeaderHint) -> Option<(Term, Endpoint)> {
-    let mut endpoint = Endpoint::parse(&hint.address).ok()?;
-    endpoint.node = Some(hint.id);
-    Some((hint.term, endpoint))
 }
 
 #[cfg(test)]

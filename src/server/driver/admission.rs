@@ -2,26 +2,26 @@
 //! about one write, and the fast one about a whole run.
 //!
 //! *When* is up to the `flow` component: a write waits in its queue until the log has room.
-//! *Whether* is decided after that, against the log at that time. A run doesn't show its commands.
+//! *Whether* is decided after that, against the log at that time, and also before a wait for room. A run doesn't show its commands.
 //! So a rule that needs the command has to defer a run, whose writes then come back one by one.
 
 use bytes::Bytes;
 use raft_consensus::RaftError;
-use raft_model::{EntryKind, Index, LogId};
+use raft_model::{BatchBuilder, EntryKind, Index, LogId};
 use raft_wire::RequestBody;
 
 use super::Driver;
 use super::capacity::held_reply_bytes;
 use super::clients::{RequestError, Requester};
-use super::consensus::{ClientId, RaftHandle, Waiter};
+use super::consensus::{ClientId, Waiter};
 use super::flow::{Lane, Load, WaitingWrite, WriteId};
 
 /// An upper bound on what a run adds to the memory estimate, per byte of its frames. The overhead
 /// of cached entries dominates for the shortest frames.
 const MEMORY_PER_FRAME_BYTE: u64 = 10;
 
-/// An upper bound on what an entry has in addition to its command: a header and a user name.
-const MAX_ENTRY_OVERHEAD_BYTES: u64 = 512;
+/// An upper bound on what naming its user adds to an entry.
+const MAX_USER_BYTES: usize = 260;
 
 /// The writes that ask for admission.
 #[derive(Clone, Copy, Debug)]
@@ -58,8 +58,12 @@ impl Driver {
         let needs_execution = self.replica.needs_execution(&command);
         let lane = if needs_execution { Lane::Executor } else { Lane::Direct };
         self.flow.check_order(lane, &waiter)?;
-        if self.is_turn_of(waiter.client, lane) && fits_log(&self.consensus, &command) {
+        if self.is_turn_of(waiter.client, lane) && self.fits_log(&command) {
             return self.start_write(waiter, command);
+        }
+        // A write that would only be rejected needn't wait, unless the reason is about to pass.
+        if !self.execution.blocks_proposals() && !self.is_changing_permissions() {
+            self.admit(Writes::One(waiter.client, &command))?;
         }
         let applied_before = self.replica.applied_index();
         self.flow.enqueue(lane, WaitingWrite { waiter, command, applied_before })
@@ -78,7 +82,8 @@ impl Driver {
         if self.execution.blocks_proposals() {
             // A running executor job may depend on the current end of the log.
             &[]
-        } else if self.consensus.raft().leadership_term().is_none() || self.consensus.is_stopping()
+        } else if self.consensus.is_stopping()
+            || self.consensus.raft().proposal_error(0).is_some_and(|error| error != RaftError::Busy)
         {
             // The write will be rejected, so it needs no room.
             BOTH
@@ -91,15 +96,25 @@ impl Driver {
         }
     }
 
+    /// Whether the entry of a command stays within `MaxUnpersistedBytes`. The window doesn't ensure
+    /// that, because entries can be applied before this node's own disk has them.
+    fn fits_log(&self, command: &[u8]) -> bool {
+        let user_bytes =
+            if self.access.needs_authorization(&self.replica) { MAX_USER_BYTES } else { 0 };
+        let bytes = BatchBuilder::entry_bytes(command) + user_bytes;
+        self.consensus.raft().proposal_error(bytes as u64) != Some(RaftError::Busy)
+    }
+
     /// Admits waiting writes while the log has room. Returns whether any left the queue.
     pub(super) fn admit_waiting_writes(&mut self) -> bool {
         self.flow.observe_log(&mut self.consensus, &self.replica);
         let waiting_count = self.flow.waiting_write_count();
         while self.flow.waiting_write_count() > 0
             && !self.is_changing_permissions()
-            && let lanes = self.open_lanes()
+            && let Some((lane, next)) = self.flow.next_waiting(self.open_lanes())
+            && self.fits_log(&next.command)
             && let Some(WaitingWrite { waiter, command, applied_before }) =
-                self.flow.dequeue(lanes, |command| fits_log(&self.consensus, command))
+                self.flow.dequeue(next.waiter.client, lane)
         {
             let result = match self.join_earlier_attempt(waiter, &command, Some(applied_before)) {
                 Ok(false) => self.start_write(waiter, command),
@@ -192,11 +207,4 @@ impl Driver {
             _ => Admission::Append(kind),
         })
     }
-}
-
-/// Whether the entry of a command stays within `MaxUnpersistedBytes`. The window doesn't ensure
-/// that, because entries can be applied before this node's own disk has them.
-fn fits_log(consensus: &RaftHandle, command: &[u8]) -> bool {
-    let bytes = command.len() as u64 + MAX_ENTRY_OVERHEAD_BYTES;
-    consensus.raft().proposal_error(bytes) != Some(RaftError::Busy)
 }

@@ -47,6 +47,7 @@ pub(super) struct ClusterSpec {
     pub(super) max_cache_bytes: u64,
     /// The maximum size of the entries that aren't on disk yet.
     pub(super) max_unpersisted_bytes: u64,
+    pub(super) max_value_bytes: u64,
     /// The size of a log segment.
     pub(super) segment_bytes: u64,
     pub(super) snapshot_policy: SnapshotPolicy,
@@ -71,6 +72,7 @@ impl Default for ClusterSpec {
             seed: 1,
             max_cache_bytes: 1 << 20,
             max_unpersisted_bytes: 1 << 20,
+            max_value_bytes: 64 << 10,
             segment_bytes: 1 << 20,
             snapshot_policy: MANUAL_SNAPSHOTS,
             lease_reads: false,
@@ -218,6 +220,7 @@ impl Cluster {
             self.spec.seed.wrapping_mul(31) + u64::from(node_id) + recovered.initial_state.boot.0;
         let mut setup = driver_setup::setup(&recovered, config, self.now, seed);
         setup.metadata.storage = self.spec.storage;
+        setup.limits.max_value_bytes = self.spec.max_value_bytes;
         setup.limits.max_memory = self.spec.max_memory;
         setup.max_batch_bytes = 256 << 10;
         setup.snapshot_policy = self.spec.snapshot_policy;

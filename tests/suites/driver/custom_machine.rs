@@ -14,7 +14,7 @@ use raft_state::machine::custom::{StateMachineAdapter, decode_reply, encode_quer
 use raft_wire::{Consistency, ReplyBody, RequestBody};
 
 use super::access::{self, ALICE, ROOT, request_as};
-use super::cluster::{Cluster, ClusterSpec};
+use super::cluster::{CLIENT, Cluster, ClusterSpec};
 use super::permissions::{permission_request, put, watch};
 use super::snapshots::{frequent_snapshots, install_count};
 use crate::machine_wrapper::{BEFORE_SNAPSHOT, NotesMachine, command};
@@ -197,6 +197,7 @@ fn leader_rejects_writes_while_machine_lags_far_behind() {
     assert!(rejection.starts_with("busy"), "{rejection}");
     cluster.stalled_executors.clear();
     cluster.converge();
+    cluster.disconnect_client(leader, CLIENT);
     assert_eq!(call(&mut cluster, leader, add_note(b"more")), "more");
 }
 

@@ -67,10 +67,14 @@ fn direct_write_does_not_overtake_a_queued_proposal() {
 }
 
 #[test]
-fn runs_stop_at_the_limit_of_pending_requests() {
+fn runs_stop_at_the_growing_window_and_at_the_limit_of_pending_requests() {
     let (mut cluster, leader) = connected_cluster();
-    let counts = (0..100).map(|_| offer(&mut cluster, leader, vec![put("v"); 50], 50));
-    assert_eq!(counts.sum::<usize>(), 4096);
+    cluster.stalled_clients.insert(CLIENT);
+    for expected in [1024, 2048, 4096, 4096] {
+        let counts = (0..100).map(|_| offer(&mut cluster, leader, vec![put("v"); 50], 50));
+        assert_eq!(counts.sum::<usize>(), expected);
+        cluster.converge();
+    }
 }
 
 /// Sends too many puts within one iteration, and returns how many were admitted.

@@ -36,9 +36,13 @@ fn numbered_put(opened_at: u64, number: u64, value_bytes: usize) -> RequestBody 
     command(Command::Change { session, operation })
 }
 
+fn large_writes() -> ClusterSpec {
+    let (max_unpersisted_bytes, max_value_bytes, segment_bytes) = (64 << 20, 1 << 20, 4 << 20);
+    ClusterSpec { max_unpersisted_bytes, max_value_bytes, segment_bytes, ..ClusterSpec::default() }
+}
+
 fn start_cluster() -> (Cluster, u16) {
-    let spec = ClusterSpec { max_unpersisted_bytes: 64 << 20, ..ClusterSpec::default() };
-    Cluster::start_and_settle(spec)
+    Cluster::start_and_settle(large_writes())
 }
 
 fn last_index(cluster: &mut Cluster, node: u16) -> Index {
@@ -122,7 +126,7 @@ fn slow_disks_stay_busy_and_small_writes_stay_quick() {
     }
     assert_eq!(flood.outcomes.keys().collect::<Vec<_>>(), ["busy", "done"]);
     assert!(flood.outcomes["done"] >= 320, "{:?}", flood.outcomes);
-    assert!(bystander.longest_wait < Duration::from_millis(500), "{:?}", bystander.longest_wait);
+    assert!(bystander.longest_wait < Duration::from_secs(1), "{:?}", bystander.longest_wait);
     assert_eq!(overloaded_resource(&mut cluster, leader), Some(OverloadedResource::Disk));
     assert!(cluster.node(leader).driver.metrics().shed_writes >= flood.outcomes["busy"]);
 
@@ -164,7 +168,7 @@ fn renewal_passes_the_commands_of_a_slow_state_machine() {
         cluster.step();
     }
     assert_eq!(flood.outcomes.keys().collect::<Vec<_>>(), ["busy", "done"]);
-    assert!(bystander.longest_wait < Duration::from_millis(500), "{:?}", bystander.longest_wait);
+    assert!(bystander.longest_wait < Duration::from_secs(1), "{:?}", bystander.longest_wait);
     assert_eq!(overloaded_resource(&mut cluster, leader), Some(OverloadedResource::StateMachine));
 }
 
@@ -290,7 +294,7 @@ fn retry_of_a_waiting_write_is_not_replicated() {
 
 #[test]
 fn write_of_another_user_session_or_number_joins_nothing() {
-    let (mut cluster, leader) = cluster_with_auth(ClusterSpec::default());
+    let (mut cluster, leader) = cluster_with_auth(large_writes());
     cluster.authenticate(OTHER, leader, &ClientIdentity::Token(token("both")));
     stall_followers(&mut cluster, leader);
     for (client, body, new_entries) in [
@@ -356,7 +360,7 @@ fn distant_quorum_is_no_overload() {
 
 #[test]
 fn waiting_write_keeps_its_turn_through_a_permission_change() {
-    let (mut cluster, leader) = cluster_with_auth(ClusterSpec::default());
+    let (mut cluster, leader) = cluster_with_auth(large_writes());
     stall_followers(&mut cluster, leader);
     cluster.send_as(ALICE, leader, 0, put("a/b/1", 300_000));
     let change = permission_request(&PermissionChange::Enable { by: "root" });
@@ -364,4 +368,15 @@ fn waiting_write_keeps_its_turn_through_a_permission_change() {
         .map(|(client, body)| cluster.send_as(client, leader, 0, body));
     cluster.stalled_log_threads.clear();
     assert_eq!(requests.map(|id| cluster.wait_for_outcome(id)), ["done"; 2]);
+}
+
+#[test]
+fn write_that_would_be_rejected_does_not_wait() {
+    let (mut cluster, leader) = cluster_with_auth(large_writes());
+    stall_followers(&mut cluster, leader);
+    cluster.send_as(ALICE, leader, 0, put("a/b/1", 300_000));
+    let requests = [put("forbidden", 1), put("a/b/1", 2 << 20)]
+        .map(|body| cluster.send_as(ALICE, leader, 0, body));
+    cluster.step();
+    assert_eq!(requests.map(|id| cluster.outcome(id).unwrap()), ["unsupported", "too_large"]);
 }

@@ -326,7 +326,8 @@ fn files_and_functions_are_not_too_long() {
                 function_start = Some((line_number, indent));
             } else if let Some((first_line, start_indent)) = function_start
                 && indent == start_indent
-                && trimmed.starts_with('}')
+                // A trait's method may end with its signature.
+                && (trimmed.starts_with('}') || trimmed.ends_with(';'))
             {
                 let length = line_number + 1 - first_line;
                 if length > MAX_FUNCTION_LINES {

@@ -48,7 +48,7 @@ use super::clients::{ClientRead, Clients, RequestError};
 use super::consensus::{
     ClientId, DriverOutput, HealthProblem, Job, JobReport, Outbox, RaftHandle, Waiter, earliest,
 };
-use super::flow::FlowControl;
+use super::flow::{FlowControl, Lane};
 use super::log::{COMMIT_STALL_TIMEOUT, Log};
 use super::replica::Replica;
 use super::service::{Executor, ExecutorRequest, MemoryBudget, WriteHeadroom};
@@ -335,9 +335,11 @@ impl JobScheduler {
             Some(RunningJob::Writes(job)) => job.writes.first(),
             _ => None,
         };
-        let first_writes = [first_in_job, writes.front()].into_iter().flatten();
-        let arrivals = first_writes.map(|write| write.waiter.received_at);
-        let oldest_write_at = arrivals.chain(flow.next_waiting_since()).min();
+        let waiters =
+            [first_in_job, writes.front()].into_iter().flatten().map(|write| write.waiter);
+        let waiting =
+            flow.next_waiting(&[Lane::Direct, Lane::Executor]).map(|(_, write)| write.waiter);
+        let oldest_write_at = waiters.chain(waiting).map(|waiter| waiter.received_at).min();
         if let Some(event) =
             slow_jobs.finish_store_job(outbox.now(), slowest_script, oldest_write_at)
         {

@@ -242,20 +242,14 @@ impl FlowControl {
         }
     }
 
-    /// When the write arrived whose turn is next.
-    pub(crate) fn next_waiting_since(&self) -> Option<Time> {
-        let (_, write) = self.queue.peek(&[Lane::Direct, Lane::Executor])?;
-        Some(write.waiter.received_at)
+    /// The write whose turn it is in these lanes.
+    pub(crate) fn next_waiting(&self, lanes: &[Lane]) -> Option<(Lane, &WaitingWrite)> {
+        self.queue.peek(lanes)
     }
 
-    /// Takes the write whose turn it is in these lanes, if `is_ready` accepts it.
-    pub(crate) fn dequeue(
-        &mut self,
-        lanes: &[Lane],
-        is_ready: impl Fn(&[u8]) -> bool,
-    ) -> Option<WaitingWrite> {
-        let (lane, write) = self.queue.peek(lanes).filter(|(_, write)| is_ready(&write.command))?;
-        self.queue.pop(write.waiter.client, lane)
+    /// Takes a client's first write in a lane.
+    pub(crate) fn dequeue(&mut self, client: ClientId, lane: Lane) -> Option<WaitingWrite> {
+        self.queue.pop(client, lane)
     }
 
     /// Drops the writes of a client that has probably left because they took too long. A client
@@ -291,6 +285,7 @@ impl FlowControl {
         }
         if self.queue.len() == 0 {
             self.earliest_expiry = None;
+            self.window.on_nothing_waiting();
             if self.window.is_empty() && executing_for.is_none() {
                 self.monitor.relax(consensus, now);
             }

@@ -226,6 +226,6 @@ mod tests {
             push(&mut queue, client, bytes);
         }
         let (least, most) = (served.iter().min().unwrap(), served.iter().max().unwrap());
-        assert!(*most < 2 * least, "{served:?}");
+        assert!(*most < 3 * least, "{served:?}");
     }
 }

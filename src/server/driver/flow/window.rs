@@ -145,6 +145,11 @@ impl Window {
         (self.is_probing, self.is_stalled) = (false, false);
     }
 
+    /// Skips the pending measurement, which would only delay the next burst.
+    pub(super) const fn on_nothing_waiting(&mut self) {
+        self.is_probing = false;
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.groups.is_empty()
     }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use raft_test_cluster::harness::{binary_path, isolated_command, repo_path, run};
 
-fn run_scenario(name: &str) {
+fn run_script(name: &str) {
     let gate_binary = binary_path("raft-gate");
     let mut script = isolated_command(Path::new("python3"));
     script.arg(repo_path("tests/suites/processes/node/networks.py"));
@@ -15,23 +15,23 @@ fn run_scenario(name: &str) {
 #[test]
 #[ignore = "needs root and python3"]
 fn clients_work_while_the_first_name_server_is_dead() {
-    run_scenario("slow_dns");
+    run_script("slow_dns");
 }
 
 #[test]
 #[ignore = "needs root and python3"]
 fn cluster_recovers_from_a_network_cut_while_dns_is_down() {
-    run_scenario("dns_down");
+    run_script("dns_down");
 }
 
 #[test]
 #[ignore = "needs root and python3"]
 fn nodes_connect_from_the_address_that_their_peers_admit() {
-    run_scenario("two_addresses");
+    run_script("two_addresses");
 }
 
 #[test]
 #[ignore = "needs root and python3"]
 fn client_behind_nat_does_not_dial_private_addresses() {
-    run_scenario("nat");
+    run_script("nat");
 }

@@ -335,8 +335,8 @@ fn rejected_batch_is_resent_once_and_rejected_client_is_isolated() {
     let worker = harness.connect();
     check_replies(&mut harness, worker, &[("SELECT 2; SET old 1", "+OK +OK")]);
     harness.node.env.size_limits.max_bytes = 0;
-    let rejections = format!("-{}\r\n", raft_commands::redis::MEMORY_FULL).repeat(50);
-    harness.feed(cache_client, &repeat_request(&["SET", "new", "1"], 50));
+    let rejections = format!("-{}\r\n", raft_commands::redis::MEMORY_FULL).repeat(25);
+    harness.feed(cache_client, &repeat_request(&["SET", "new", "1"], 25));
     harness.feed(worker, &encode_pipeline("SET lock me NX PX 9000; ECHO a; DEL old lock"));
     let work = harness.next_work().unwrap();
     harness.gate.handle_response(work, Err(memory_full_error()), harness.now);
@@ -345,7 +345,7 @@ fn rejected_batch_is_resent_once_and_rejected_client_is_isolated() {
     assert_eq!(harness.read_replies(worker), "+OK\r\n$1\r\na\r\n:2\r\n");
 
     check_replies(&mut harness, cache_client, &[("GET new", "$-1")]);
-    harness.feed(cache_client, &repeat_request(&["SET", "new", "1"], 50));
+    harness.feed(cache_client, &repeat_request(&["SET", "new", "1"], 25));
     harness.feed(worker, &encode_pipeline("DEL lock"));
     assert_eq!(harness.run_batches(), [BatchKind::Executed, BatchKind::Direct]);
     assert_eq!(harness.read_replies(cache_client), rejections);

@@ -1,0 +1,36 @@
+//! What a node's rejection means for the next attempt.
+
+use raft_model::Term;
+use raft_wire::{LeaderHint, RejectionCause, RejectionCode};
+
+use crate::Endpoint;
+
+/// Whether this rejection rules out a retry.
+pub(super) fn is_final_rejection(code: RejectionCode, text: &str) -> bool {
+    let needs_operator = matches!(
+        code,
+        RejectionCode::TransferFailed | RejectionCode::ChangeUnderWay | RejectionCode::NoLiveQuorum
+    );
+    // Deletions free up space, but they may have to wait until this request has completed.
+    let is_out_of_space =
+        RejectionCause::from_rejection(code, text).is_some_and(RejectionCause::is_out_of_space);
+    !code.retry_safe() || needs_operator || is_out_of_space
+}
+
+/// Whether the rejecting node is the right one and only needs more time.
+pub(super) fn should_retry_same_node(code: RejectionCode) -> bool {
+    matches!(
+        code,
+        RejectionCode::Busy
+            | RejectionCode::DiskFull
+            | RejectionCode::NotYet
+            | RejectionCode::NoTarget
+            | RejectionCode::Transferring
+    )
+}
+
+pub(super) fn parse_leader_hint(hint: &LeaderHint) -> Option<(Term, Endpoint)> {
+    let mut endpoint = Endpoint::parse(&hint.address).ok()?;
+    endpoint.node = Some(hint.id);
+    Some((hint.term, endpoint))
+}
