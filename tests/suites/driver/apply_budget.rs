@@ -27,7 +27,8 @@ fn mass_expiry_is_spread_over_several_iterations() {
     let mut count_keys = |cluster: &mut Cluster| {
         let key_count = cluster.node(leader).store().key_count();
         let deleted_count = previous_key_count.saturating_sub(key_count);
-        assert!(deleted_count <= 1024, "{deleted_count} keys deleted in one iteration");
+        // An entry that deletes 1,024 keys may follow the puts, which delete one each.
+        assert!(deleted_count <= 1024 + 200, "{deleted_count} keys deleted in one iteration");
         previous_key_count = key_count;
         key_count
     };

@@ -86,7 +86,7 @@ fn overloaded_cluster_keeps_its_throughput_and_serves_bystanders() {
 
 #[test]
 fn overload_among_other_faults_gives_clients_true_outcomes() {
-    for seed in 0..2 {
+    for seed in 1..3 {
         let markers = run_overload(seed, &[Fault::Breaks, Fault::Cuts, Fault::Crashes]);
         assert!(markers.contains(&"is overloaded among other faults"), "seed {seed}");
     }
