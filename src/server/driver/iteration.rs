@@ -238,7 +238,7 @@ impl Driver {
     /// Checks the worker threads, disk space and memory.
     fn check_resources(&mut self) {
         let Driver { consensus, log, replica, snapshots, execution, capacity, .. } = self;
-        log.check_threads(consensus);
+        log.check_threads(consensus, self.flow.usual_latency());
         execution.check_machine_stall(consensus, replica);
         snapshots.check_slow_job(consensus.outbox(), log.files(), replica);
         capacity.check_volume(consensus, log, replica, snapshots);

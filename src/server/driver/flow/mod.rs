@@ -118,6 +118,10 @@ impl FlowControl {
         self.window.room()
     }
 
+    pub(crate) fn usual_latency(&self) -> Duration {
+        self.window.usual_latency()
+    }
+
     /// Proposes a client's write.
     pub(crate) fn propose(
         &mut self,

@@ -13,7 +13,7 @@ use raft_model::{Index, Time};
 /// How long a write may wait in the log behind other writes.
 pub(super) const QUEUEING_DELAY: Duration = Duration::from_millis(100);
 
-const INITIAL_BYTES: u64 = 256 << 10;
+const INITIAL_BYTES: u64 = 64 << 10;
 const MIN_BYTES: u64 = 16 << 10;
 
 /// The store applies this many entries within a millisecond or so. The cost of a custom state
@@ -81,6 +81,9 @@ pub(super) struct WriteGroup {
     size: Load,
     /// The unapplied load up to the group's last write, when that was appended.
     backlog: Load,
+    /// Whether the group is one write that has had the log to itself. Even a later write delays it, if
+    /// they share a sync.
+    is_lone: bool,
     /// When the oldest write arrived.
     pub(super) received_at: Time,
     pub(super) appended_at: Time,
@@ -91,7 +94,7 @@ pub(super) struct WriteGroup {
 impl WriteGroup {
     /// Whether the group's latency is the least that any write could have had.
     pub(super) const fn is_lone_small_write(&self) -> bool {
-        self.backlog.entries == 1 && self.backlog.bytes <= SMALL_WRITE_BYTES
+        self.is_lone && self.size.bytes <= SMALL_WRITE_BYTES
     }
 }
 
@@ -141,6 +144,7 @@ impl Window {
     /// Forgets the writes in the log, because the node's term as leader has ended.
     pub(super) fn clear(&mut self) {
         self.groups.clear();
+        self.latest_latency = Duration::ZERO;
         self.in_flight = Load::default();
         (self.is_probing, self.is_stalled) = (false, false);
     }
@@ -171,6 +175,11 @@ impl Window {
         QUEUEING_DELAY + self.lone_latency + self.fixed_latency
     }
 
+    /// How long the latest writes took, unless that was a stall.
+    pub(super) fn usual_latency(&self) -> Duration {
+        self.latest_latency.min(self.target_latency())
+    }
+
     /// How long a write that is appended now will probably take.
     pub(super) fn expected_latency(&self, now: Time) -> Duration {
         let Some(oldest) = self.groups.front() else { return Duration::ZERO };
@@ -188,6 +197,9 @@ impl Window {
         self.in_flight = self.in_flight.combine(size, u64::saturating_add);
         let backlog = self.in_flight;
         let max_size = self.limit.map(|amount| amount / GROUPS_PER_WINDOW);
+        if let Some(previous) = self.groups.back_mut() {
+            previous.is_lone = false;
+        }
         match self.groups.back_mut() {
             Some(group)
                 if group.appended_at == now
@@ -202,6 +214,7 @@ impl Window {
                 last_index,
                 size,
                 backlog,
+                is_lone: backlog.entries == 1,
                 received_at,
                 appended_at: now,
                 durable_at: None,
@@ -251,7 +264,7 @@ impl Window {
 
     fn record_latency(&mut self, now: Time, group: &WriteGroup) {
         self.latest_latency = now.since(group.appended_at);
-        if group.backlog.entries == 1 {
+        if group.is_lone {
             (self.lone_latency, self.lone_at) = (self.latest_latency, Some(now));
             self.is_probing = false;
         }
@@ -356,6 +369,16 @@ mod tests {
         link.run_ms(3000);
         let (utilization, latency_ms) = link.run_ms(1000);
         assert!(utilization >= 90 && latency_ms <= 300, "{utilization} %, {latency_ms} ms");
+    }
+
+    #[test]
+    fn burst_that_shares_one_slow_sync_shrinks_the_window() {
+        let mut window = Window::new(false);
+        let size = Load { bytes: INITIAL_BYTES / 4, entries: 1 };
+        (1..=4).for_each(|index| window.on_appended(Time::ZERO, Index(index), size, Time::ZERO));
+        let progress = LogProgress { durable: Index(4), committed: Index(4), applied: Index(4) };
+        window.on_progress(Time::ZERO + 2 * QUEUEING_DELAY, progress);
+        assert_eq!(window.limit.bytes, INITIAL_BYTES / 2);
     }
 
     #[test]

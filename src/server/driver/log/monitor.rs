@@ -114,21 +114,23 @@ impl DiskMonitor {
 }
 
 impl Log {
-    pub(crate) fn check_threads(&mut self, consensus: &mut RaftHandle) {
-        self.check_log_thread(consensus);
+    /// `usual_latency` is how long the cluster currently takes for a write.
+    pub(crate) fn check_threads(&mut self, consensus: &mut RaftHandle, usual_latency: Duration) {
+        self.check_log_thread(consensus, usual_latency);
         self.check_file_thread(consensus.outbox());
         self.check_lineage_thread(consensus.outbox());
     }
 
     /// Reports to the core how long the log thread has been busy, and halts the node if the disk
     /// has stalled.
-    fn check_log_thread(&mut self, consensus: &mut RaftHandle) {
+    fn check_log_thread(&mut self, consensus: &mut RaftHandle, usual_latency: Duration) {
         let Some(elapsed) = self.writes.stalled_for(consensus.now()) else { return };
         if self.monitor.next_check_at.is_some_and(|at| at > consensus.now()) {
             return;
         }
         self.monitor.next_check_at = Some(consensus.now() + self.monitor.check_interval);
-        consensus.handle(Input::DiskWaiting(elapsed));
+        // Under overload all disks take long, and another leader would do no better.
+        consensus.handle(Input::DiskWaiting(elapsed.saturating_sub(usual_latency)));
         // Unlike `stalled_for`, this excludes the wait for free space, so a full disk doesn't halt
         // the node.
         let Some(elapsed) = self.writes.busy_for(consensus.now()) else { return };
