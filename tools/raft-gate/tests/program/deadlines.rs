@@ -63,8 +63,12 @@ fn large_writes_get_extended_timeout() {
     for key in ["k1", "k2", "k3"] {
         fixture.cluster.put(key.as_bytes(), b"").unwrap();
     }
-    fixture.start_dropping_replies();
     let large_put = format!(r#"{{"key":"Yg==","value":"{}"}}"#, "AAAA".repeat(30_000));
+    // Large writes have a connection of their own. Without one, the write isn't sent at all.
+    wait_for("a connection for large writes", || {
+        (post_json(&mut fixture.gate, "kv/put", &large_put).0 == 200).then_some(())
+    });
+    fixture.start_dropping_replies();
     // (path, body, expected part of the response). In base64, "aw==" is "k" and "bA==" is "l".
     let calls = [
         ("kv/deleterange", r#"{"key":"aw==","range_end":"bA=="}"#, r#""deleted":"3""#),
