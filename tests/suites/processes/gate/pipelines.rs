@@ -128,7 +128,10 @@ fn node_and_gate_release_memory_of_large_reply() {
     wait_until("the value to be set", || connection.set("k", vec![b'v'; 1 << 20]) == Ok(()));
 
     // In a transaction, the node builds the whole reply at once.
-    let reply = redis::pipe().atomic().cmd("MGET").arg(&["k"; REPLY_MIB]).query(&mut connection);
+    // `atomic` would hide the text of an error.
+    redis::cmd("MULTI").exec(&mut connection).unwrap();
+    redis::cmd("MGET").arg(&["k"; REPLY_MIB]).exec(&mut connection).unwrap();
+    let reply = redis::cmd("EXEC").query(&mut connection);
     let (values,): (Vec<Vec<u8>>,) = reply.expect("the read should succeed");
     assert_eq!(values.len(), REPLY_MIB);
     for (name, pid) in [("node", cluster.node(1).pid()), ("gate", gate.process.pid())] {
