@@ -48,6 +48,7 @@ use super::blocking::sessions::{extract_closed, extract_opened};
 use super::clock::Clock;
 use super::dispatcher::Dispatcher;
 use super::request::outcome::response_decoder;
+use super::request::rejection::held_back_reason;
 use super::session::reopen::{ReopenState, SessionDependency, is_orphaned_write};
 use super::{
     ClientError, ClientRequest, ClientSetup, IncrementResult, Options, Page, ReadResponse,
@@ -470,7 +471,12 @@ impl AsyncClient {
         timeout: Duration,
     ) -> Result<ReplyBody, ClientError> {
         let deadline = self.0.clock.now() + timeout;
-        *seq = self.with_deadline(deadline, self.acquire_seq()).await?;
+        // The number of an earlier attempt would keep the window from advancing.
+        *seq = None;
+        // Only earlier writes can use up the numbers. Half the time must remain for this one.
+        let acquired =
+            self.with_deadline(self.0.clock.now() + timeout / 2, self.acquire_seq()).await;
+        *seq = acquired.map_err(|_| ClientError::rejected(held_back_reason(), Vec::new()))?;
         let request = make_request(seq.as_ref().map(SequenceGuard::session_header))?;
         self.execute_with_deadline(request, deadline).await
     }

@@ -3,7 +3,7 @@
 
 pub(super) mod call;
 pub(super) mod outcome;
-mod rejection;
+pub(super) mod rejection;
 pub(super) mod tracker;
 pub(super) mod watch_call;
 

@@ -3,7 +3,15 @@
 use raft_model::Term;
 use raft_wire::{LeaderHint, RejectionCause, RejectionCode};
 
-use crate::Endpoint;
+use crate::{Endpoint, RejectionReason};
+
+pub(super) const HELD_BACK: &str =
+    "the leader hasn't kept up with this client's earlier writes; nothing was written";
+
+/// The rejection of a write that has waited too long for the client's earlier writes.
+pub(crate) fn held_back_reason() -> RejectionReason {
+    RejectionReason::Node { code: RejectionCode::Busy, text: HELD_BACK.to_owned() }
+}
 
 /// Whether this rejection rules out a retry.
 pub(super) fn is_final_rejection(code: RejectionCode, text: &str) -> bool {

@@ -14,7 +14,9 @@ use raft_wire::{HelloRejection, LeaderHint, RejectionCode, ReplyBody};
 use super::ClientRequest;
 use super::call::CallAction;
 use super::outcome::UNEXPECTED_RESPONSE;
-use super::rejection::{is_final_rejection, parse_leader_hint, should_retry_same_node};
+use super::rejection::{
+    HELD_BACK, held_back_reason, is_final_rejection, parse_leader_hint, should_retry_same_node,
+};
 use crate::connection::{ConnectError, ConnectionLostError};
 use crate::routing::leader_finder::{FinderStep, LeaderFinder};
 use crate::session::reopen::SessionDependency;
@@ -34,9 +36,6 @@ const MIN_REMAINING_DIVISOR: u32 = 3;
 
 /// How long after its deadline a Redis or etcd request may still be executed and get a response.
 const EXECUTION_GRACE_PERIOD: Duration = Duration::from_secs(60);
-
-const HELD_BACK: &str =
-    "the leader hasn't kept up with this client's earlier writes; nothing was written";
 
 /// A request, with the results of its attempts so far.
 #[derive(Debug)]
@@ -171,9 +170,8 @@ impl RequestTracker {
         if !self.may_be_held_back() {
             return;
         }
-        let (code, text) = (RejectionCode::Busy, HELD_BACK.to_owned());
-        self.last_rejection = Some((code, text.clone()));
-        self.last_overload = Some((endpoint.clone(), RejectionReason::Node { code, text }));
+        self.last_rejection = Some((RejectionCode::Busy, HELD_BACK.to_owned()));
+        self.last_overload = Some((endpoint.clone(), held_back_reason()));
     }
 
     /// Decides whether to connect or to back off before the next attempt. Returns `None` to give

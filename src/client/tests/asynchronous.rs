@@ -5,8 +5,8 @@ use std::pin::pin;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use raft_state::kv::{Response, SESSION_WINDOW};
-use raft_wire::{HelloRejection, RequestBody};
+use raft_state::kv::{Command, Operation, Response, SESSION_WINDOW, SessionHeader};
+use raft_wire::{HelloRejection, RejectionCode, RequestBody};
 use tokio::task::JoinSet;
 
 use super::fake::{FakeNode, Reaction};
@@ -14,7 +14,7 @@ use super::support::{
     FakeNodeExt, LONG_TIMEOUT, PUT_RESPONSE, redirect_to, rejection_reason, reply_to_read,
     reply_to_write, session_fields, start_session_node,
 };
-use crate::{AsyncClient, ClientError, RejectionReason};
+use crate::{AsyncClient, ClientError, ClientRequest, RejectionReason};
 
 /// Runs `count` concurrent puts and returns their outcomes.
 async fn put_many(client: &AsyncClient, count: u64) -> Vec<Result<(), ClientError>> {
@@ -182,4 +182,27 @@ async fn custom_state_machine_receives_commands_and_queries() {
         assert_eq!(client.query_bytes("echo", b"b").await.unwrap().answer, b"b");
     });
     task.await.unwrap();
+}
+
+#[tokio::test]
+async fn retry_gives_up_its_old_number_and_a_full_window_is_busy() {
+    let node = start_session_node(|seq| reply_to_write(seq, &PUT_RESPONSE));
+    let client = AsyncClient::new(node.options(LONG_TIMEOUT));
+    client.open_session(b"s").await.unwrap();
+    let write = async |seq: &mut _, timeout| {
+        let operation = Operation::Put { key: b"k", value: b"v" };
+        let command = |session: Option<SessionHeader<'_>>| {
+            ClientRequest::command(&Command::Change { session, operation })
+        };
+        client.write_retaining_seq(command, seq, timeout).await
+    };
+    let mut oldest = None;
+    write(&mut oldest, LONG_TIMEOUT).await.unwrap();
+    assert!(put_many(&client, SESSION_WINDOW - 1).await.iter().all(Result::is_ok));
+    let error = write(&mut None, Duration::from_millis(10)).await.unwrap_err();
+    assert!(matches!(
+        rejection_reason(error),
+        RejectionReason::Node { code: RejectionCode::Busy, .. }
+    ));
+    write(&mut oldest, LONG_TIMEOUT).await.unwrap();
 }
