@@ -2,8 +2,9 @@
 //! about one write, and the fast one about a whole run.
 //!
 //! *When* is up to the `flow` component: a write waits in its queue until the log has room.
-//! *Whether* is decided after that, against the log at that time, and also before a wait for room. A run doesn't show its commands.
-//! So a rule that needs the command has to defer a run, whose writes then come back one by one.
+//! *Whether* is decided after that, against the log at that time, and also before a wait for
+//! room. A run doesn't show its commands. So a rule that needs the command has to defer a run, whose
+//! writes then come back one by one.
 
 use bytes::Bytes;
 use raft_consensus::RaftError;
@@ -22,6 +23,8 @@ const MEMORY_PER_FRAME_BYTE: u64 = 10;
 
 /// An upper bound on what naming its user adds to an entry.
 const MAX_USER_BYTES: usize = 260;
+
+const ROOM_FOR_REJECTED_WRITES: Load = Load { bytes: 4 << 20, entries: u64::MAX };
 
 /// The writes that ask for admission.
 #[derive(Clone, Copy, Debug)]
@@ -77,20 +80,19 @@ impl Driver {
 
     /// The lanes that take a write now.
     fn open_lanes(&self) -> &'static [Lane] {
-        const BOTH: &[Lane] = &[Lane::Direct, Lane::Executor];
-        let room = self.flow.room();
-        if self.execution.blocks_proposals() {
-            // A running executor job may depend on the current end of the log.
-            &[]
-        } else if self.consensus.is_stopping()
-            || self.consensus.raft().proposal_error(0).is_some_and(|error| error != RaftError::Busy)
-        {
-            // The write will be rejected, so it needs no room.
-            BOTH
-        } else if !Load::default().is_below(room) {
+        let will_reject = self.consensus.is_stopping()
+            || self
+                .consensus
+                .raft()
+                .proposal_error(0)
+                .is_some_and(|error| error != RaftError::Busy);
+        // A write that will be rejected needs no room in the log, but may wait for the executor.
+        let room = if will_reject { ROOM_FOR_REJECTED_WRITES } else { self.flow.room() };
+        // A running executor job may depend on the current end of the log.
+        if self.execution.blocks_proposals() || !Load::default().is_below(room) {
             &[]
         } else if self.execution.can_take_write(room) {
-            BOTH
+            &[Lane::Direct, Lane::Executor]
         } else {
             &[Lane::Direct]
         }
