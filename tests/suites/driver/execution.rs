@@ -141,6 +141,20 @@ fn stalled_job_blocks_writes_but_keeps_leadership() {
 }
 
 #[test]
+fn retry_in_the_same_job_gets_no_entry_of_its_own() {
+    let (mut cluster, leader) = redis_cluster(ClusterSpec::default());
+    let last_index = |cluster: &mut Cluster| cluster.node(leader).driver.raft().last_log_id().index;
+    let index = last_index(&mut cluster);
+    let push = sequenced_write(Some((LogTime(5), 1)), "rpush l a");
+    let bodies = [push.clone(), push, redis_write("rpush l b")];
+    let requests = bodies.map(|body| cluster.send(leader, 0, body));
+    let replies = requests.map(|id| wait_for_replies(&mut cluster, id));
+    assert_eq!(replies, [1, 1, 2].map(|len| vec![Reply::Integer(len)]));
+    assert_eq!(last_index(&mut cluster), index + 2);
+    cluster.converge();
+}
+
+#[test]
 fn job_is_rerun_if_log_changed_meanwhile() {
     let (mut cluster, leader) = redis_cluster(ClusterSpec::default());
     cluster.stalled_executors.insert(leader);

@@ -187,7 +187,7 @@ impl JobScheduler {
                     let proposal =
                         Proposal { waiter: Some(waiter), payload, executed_at: Some(job.log_time) };
                     flow.propose(consensus, replica, kind, proposal);
-                    // If the core rejected the entry, the next iteration exits the loop.
+                    // If no entry was appended, the next iteration exits the loop.
                     if consensus.raft().last_log_id() != last_entry {
                         continue;
                     }

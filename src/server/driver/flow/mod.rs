@@ -122,7 +122,7 @@ impl FlowControl {
         self.window.usual_latency()
     }
 
-    /// Proposes a client's write.
+    /// Proposes a client's write, unless it can join an earlier attempt.
     pub(crate) fn propose(
         &mut self,
         consensus: &mut RaftHandle,
@@ -140,6 +140,12 @@ impl FlowControl {
                     .and_then(|sender| WriteId::of(Some(sender.user), sender.command)),
                 _ => None,
             };
+            // An executor job may have held both attempts, before either was in the log.
+            if let Some(earlier) = write.and_then(|write| self.find_earlier_attempt(replica, write))
+                && let (Some(term), Some(waiter)) = (consensus.leader_term(), proposal.waiter)
+            {
+                return self.join(LogId::new(term, earlier), waiter);
+            }
             self.on_write_appended(replica, write, index);
             let now = consensus.now();
             let received_at = proposal.waiter.map_or(now, |waiter| waiter.received_at);
