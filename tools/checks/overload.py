@@ -171,6 +171,8 @@ class Trial:
         reasons = health.result().get("reasons", [{"code": "error", "message": health.result()}])
         text = "; ".join(f"{reason['code']}: {reason['message']}" for reason in reasons) or "healthy"
         is_met = any(OVERLOAD_CODE in reason["code"] for reason in reasons)
+        # The links are the bottleneck in all scenarios.
+        is_met &= "transfer-leader" in text
         is_met |= is_degraded and before["id"] != after["id"]
         self.report("health", text, is_met if is_overload or is_degraded else None)
 

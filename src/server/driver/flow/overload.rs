@@ -19,6 +19,9 @@ const MAX_SLOW_PERIOD: Duration = Duration::from_secs(1);
 /// How often a lasting overload is logged.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
+/// A larger entry has a frame of its own, which no heartbeat can interrupt.
+const LARGE_ENTRY_BYTES: u64 = 64 << 10;
+
 const RESOURCES: &[OverloadedResource] = OverloadedResource::ALL;
 
 #[derive(Debug, Default)]
@@ -142,10 +145,12 @@ fn slowest_resource(consensus: &RaftHandle, group: &WriteGroup) -> OverloadedRes
         return OverloadedResource::StateMachine;
     }
     // Followers acknowledge only what they have synced. But heartbeats don't wait for their disks,
-    // whereas they do queue behind entries on a full link.
+    // whereas they do queue behind entries on a full link. That shows nothing for a large entry: it
+    // commits together with the response to the latest heartbeat, which has hardly waited.
     let peers = consensus.raft().status().peers;
     let round_trip = peers.iter().filter_map(|peer| peer.round_trip).min().unwrap_or_default();
-    if until(group.durable_at) > in_log / 2 || round_trip < in_log / 16 {
+    let is_link_free = round_trip < in_log / 16 && group.mean_write_bytes() <= LARGE_ENTRY_BYTES;
+    if until(group.durable_at) > in_log / 8 || is_link_free {
         OverloadedResource::Disk
     } else {
         OverloadedResource::Network

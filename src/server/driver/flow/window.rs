@@ -92,6 +92,10 @@ pub(super) struct WriteGroup {
 }
 
 impl WriteGroup {
+    pub(super) const fn mean_write_bytes(&self) -> u64 {
+        self.size.bytes / self.size.entries
+    }
+
     /// Whether the group's latency is the least that any write could have had.
     pub(super) const fn is_lone_small_write(&self) -> bool {
         self.is_lone && self.size.bytes <= SMALL_WRITE_BYTES
@@ -224,7 +228,7 @@ impl Window {
     }
 
     /// Opens and resizes the window. If writes were applied, returns the last group of them, with
-    /// the arrival time of the oldest.
+    /// the arrival time of the oldest and the size of the largest.
     pub(super) fn on_progress(&mut self, now: Time, progress: LogProgress) -> Option<WriteGroup> {
         let previous = std::mem::replace(&mut self.progress, progress);
         self.groups_between(previous.durable, progress.durable)
@@ -241,6 +245,7 @@ impl Window {
             self.record_latency(now, &group);
             if let Some(earlier) = completed {
                 group.received_at = group.received_at.min(earlier.received_at);
+                group.size = std::cmp::max_by_key(group.size, earlier.size, |size| size.bytes);
             }
             completed = Some(group);
         }
