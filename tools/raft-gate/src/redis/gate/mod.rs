@@ -63,7 +63,7 @@ use self::logins::Logins;
 use self::outbox::Outboxes;
 use self::registry::Registries;
 use self::sentinel::{Sentinel, fail_over_sentinel_clients};
-pub(crate) use self::types::{Batch, BatchKind, WorkItem};
+pub(crate) use self::types::{Batch, BatchKind, BatchWeight, WorkItem};
 use self::types::{ClientId, not_ready_reply};
 pub(crate) use self::users::UserId;
 use crate::cluster::{ClusterHealth, ClusterInfo, RosterUpdate};
@@ -105,8 +105,7 @@ impl Gate {
 
     /// Makes a simulation deterministic: seeds the RNG, and stops the nodes from timing commands.
     pub(crate) fn with_seed(mut self, seed: u64) -> Gate {
-        self.env.set_parameters(self.env.parameters().without_slow_log());
-        self.outboxes.seed_rng(seed);
+        self.outboxes.make_deterministic(seed);
         self.clients.number_from_one();
         self
     }
@@ -215,7 +214,15 @@ impl Gate {
         self.env.set_clock(now);
         self.logins.expire(&mut self.clients, &self.env);
         while let Some(batch) = self.outboxes.pop_expired(now.time) {
-            self.fail_batch(batch, &not_ready_reply());
+            let lacked_leader = self
+                .outboxes
+                .writes_delayed_at()
+                .is_some_and(|at| at + self.env.timeout() >= now.time);
+            let is_slow = batch.weight() == BatchWeight::Slow && !lacked_leader;
+            self.fail_batch(
+                batch,
+                &if is_slow { types::behind_slow_calls_reply() } else { not_ready_reply() },
+            );
         }
         while let Some(client) = self.clients.due_timer(now.time) {
             // This also removes the timer.

@@ -302,7 +302,7 @@ impl Gate {
         let Some(batch) = self.outboxes.join_batch(
             slot,
             BatchKind::Direct,
-            size.bytes,
+            (size.bytes, None),
             fits,
             &mut self.clients,
             &self.env,

@@ -10,19 +10,16 @@
 //! stop partway, for example when the replies are large. The remaining calls are then resent.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use raft_client::{ClientError, RejectionReason};
-use raft_commands::redis::ErrorCode;
 use raft_model::Time;
 use raft_wire::{RejectionCause, RejectionCode};
 
 use super::Gate;
 use super::clients::ClientState;
-use super::types::{Batch, BatchCommand, BatchKind, ClientId};
+use super::types::{Batch, BatchCommand, BatchKind, ClientId, behind_slow_calls_reply};
 use super::users::UserId;
-
-/// The message for a command whose timeout was used up by earlier commands in its batch.
-const TIMED_OUT_IN_BATCH: &str = "timed out behind slow scripts or commands; nothing was done";
 
 /// The properties that resent commands inherit from their original batch.
 #[derive(Clone, Copy)]
@@ -52,13 +49,36 @@ impl Gate {
         mut remaining: Vec<(ClientId, BatchCommand)>,
         served_clients: &BTreeSet<ClientId>,
     ) {
-        let ResendContext { user, kind, .. } = context;
         // The sort is stable, so the calls of each client stay in order.
         remaining.sort_by_key(|(id, _)| served_clients.contains(id));
+        let (mut slow_clients, mut slowest) = (BTreeSet::new(), None);
+        for (id, command) in remaining.iter().filter(|_| context.kind == BatchKind::Executed) {
+            if let BatchCommand::Job(job) = command
+                && let Some(time) = self.outboxes.slow_calls.expected_time(job)
+            {
+                slow_clients.insert(*id);
+                slowest = slowest.max(Some(time));
+            }
+        }
+        let slow = remaining.extract_if(.., |(id, _)| slow_clients.contains(id)).collect();
+        self.resend_together(context, remaining, None);
+        if slowest.is_some() {
+            self.resend_together(context, slow, slowest);
+        }
+    }
+
+    fn resend_together(
+        &mut self,
+        context: ResendContext,
+        remaining: Vec<(ClientId, BatchCommand)>,
+        slow_call_time: Option<Duration>,
+    ) {
+        let ResendContext { user, kind, .. } = context;
         let (now, timeout) = (self.env.now(), self.env.timeout());
         let mut batch = Batch::new(self.outboxes.allocate_batch_id(), user, kind, now + timeout);
         // No other command may join, since it would have to wait for all of these calls.
         batch.is_closed = true;
+        batch.slow_call_time = slow_call_time;
         let max_output_bytes = self.clients.max_output_bytes();
         let min_useful_deadline = now + self.env.min_useful_time();
         // The clients that still have a pending call, which their later replies must follow.
@@ -85,7 +105,7 @@ impl Gate {
                     if deadline < min_useful_deadline || timed_out_clients.contains(&id) =>
                 {
                     timed_out_clients.insert(id);
-                    self.finish_call(id, job, ErrorCode::Loading.reply(TIMED_OUT_IN_BATCH));
+                    self.finish_call(id, job, behind_slow_calls_reply());
                     continue;
                 }
                 // The client must read its replies first. `resume_throttled` sends these commands

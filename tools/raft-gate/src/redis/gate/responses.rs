@@ -216,6 +216,10 @@ impl Gate {
             match outcome {
                 CallOutcome::Reply(reply) => {
                     let call_report = report.find_call(call_index);
+                    if kind == BatchKind::Executed {
+                        let time = call_report.and_then(|report| report.slow_duration);
+                        self.outboxes.slow_calls.record(&job, time);
+                    }
                     self.record_call_report(id, &job.call, call_report, read_index);
                     let Gate { env, clients, registries, caches, .. } = self;
                     // For `BCAST` caches, invalidate keys again if their changes have overtaken

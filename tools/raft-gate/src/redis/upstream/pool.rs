@@ -25,7 +25,7 @@ use raft_model::Time;
 
 use super::connection::{TrafficClass, Upstream};
 use super::transport::DispatcherFactory;
-use crate::redis::gate::{Batch, BatchKind, Gate, UserId, WorkItem};
+use crate::redis::gate::{Batch, BatchKind, BatchWeight, Gate, UserId, WorkItem};
 use crate::redis::io::Io;
 
 const DEDICATED_WRITER_COUNT: usize = 16;
@@ -66,10 +66,10 @@ struct UserLoad {
     /// The number of connections that are carrying the user's work.
     busy_count: usize,
     /// The number of the user's in-flight write batches, by [`class_index`].
-    batch_counts: [usize; 4],
+    batch_counts: [usize; 6],
     /// Whether more than half of the shared connections are busy, for any user.
     is_pool_busy: bool,
-    /// Whether another bulk batch leaves a quarter of the connections for the other batches.
+    /// Whether another bulk or slow batch leaves a quarter of the connections for light ones.
     has_room_for_bulk: bool,
 }
 
@@ -79,13 +79,13 @@ impl UserLoad {
     /// connections of other users, who would then have to log in again.
     fn in_flight(&self, batch: &Batch) -> Option<usize> {
         let batch_count = self.batch_counts[class_index(batch)];
-        (self.has_room_for_bulk || !batch.is_bulk)
+        (self.has_room_for_bulk || batch.weight() == BatchWeight::Light)
             .then_some(if self.is_pool_busy && batch_count > 0 { usize::MAX } else { batch_count })
     }
 }
 
 fn class_index(batch: &Batch) -> usize {
-    2 * usize::from(batch.kind == BatchKind::Direct) + usize::from(batch.is_bulk)
+    2 * batch.weight() as usize + usize::from(batch.kind == BatchKind::Direct)
 }
 
 impl<T: Io> UpstreamPool<T> {
@@ -214,13 +214,15 @@ impl<T: Io> UpstreamPool<T> {
         let pool_size = indexes.clone().count();
         let is_pool_busy = !is_gate_user && 2 * idle_indexes.clone().count() < pool_size;
         let batches = indexes.clone().filter_map(|index| self.upstreams[index].batch());
-        let has_room_for_bulk = 4 * batches.filter(|batch| batch.is_bulk).count() < 3 * pool_size;
+        let has_room_for_bulk =
+            4 * batches.filter(|batch| batch.weight() != BatchWeight::Light).count()
+                < 3 * pool_size;
         let idle_index = idle_indexes.min_by_key(rank);
 
         let mut load = UserLoad {
             idle_index,
             busy_count: 0,
-            batch_counts: [0; 4],
+            batch_counts: [0; 6],
             is_pool_busy,
             has_room_for_bulk,
         };

@@ -141,7 +141,7 @@ pub(crate) fn handle_exec(
     // sure that the transaction can join them.
     let fits = |batch: &Batch| batch.has_capacity_for_call(call_bytes);
     if !clients[slot].is_idle()
-        && outboxes.join_batch(slot, kind, call_bytes, fits, clients, env).is_none()
+        && outboxes.join_batch(slot, kind, (call_bytes, None), fits, clients, env).is_none()
     {
         return Ok(Disposition::Deferred);
     }

@@ -53,10 +53,6 @@ impl ConfigParameters {
         ]
     }
 
-    pub(crate) const fn without_slow_log(self) -> ConfigParameters {
-        ConfigParameters { slow_log_threshold_micros: -1, ..self }
-    }
-
     /// The execution time from which a command counts as slow.
     pub(crate) fn slow_log_threshold(self) -> Option<Duration> {
         self.slow_log_threshold_micros.try_into().ok().map(Duration::from_micros)

@@ -61,7 +61,8 @@ impl SlowLog {
         // only `raft.flush`, one step of a flush, is work that a client has requested.
         let is_client_command =
             |args: &Vec<Bytes>| find(&args[0]).is_some() || args[0] == "raft.flush";
-        if !call.commands.iter().any(is_client_command) {
+        let is_slow = env.parameters().slow_log_threshold().is_some_and(|limit| duration >= limit);
+        if !is_slow || !call.commands.iter().any(is_client_command) {
             return;
         }
         if call.is_transaction {

@@ -10,6 +10,7 @@
 
 mod lookahead;
 mod probes;
+mod slow_calls;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -22,10 +23,13 @@ use rand::{RngExt, SeedableRng};
 use self::lookahead::{SMALL_PIPELINE_BYTES, needs_other_kind};
 use self::probes::BusyQueues;
 pub(crate) use self::probes::needs_logged_attempt;
+use self::slow_calls::{MIN_SLOW_TIME, SlowCalls};
 use super::clients::{ClientState, Clients};
 use super::environment::Environment;
 use super::registry::UnconfirmedRange;
-use super::types::{Batch, BatchCommand, BatchKind, CallJob, ClientId, Disposition, WorkItem};
+use super::types::{
+    Batch, BatchCommand, BatchKind, BatchWeight, CallJob, ClientId, Disposition, WorkItem,
+};
 use super::users::{PerUser, UserId};
 use crate::cluster::MAX_SMALL_WRITE_BYTES;
 
@@ -57,6 +61,9 @@ pub(crate) struct Outboxes {
     /// The source of the seeds with which nodes execute commands such as `SPOP`.
     rng: StdRng,
     pub(crate) busy_queues: BusyQueues,
+    pub(crate) slow_calls: SlowCalls,
+    /// A simulation must not depend on the nodes' real clocks.
+    is_simulated: bool,
 }
 
 /// One user's unsent batches, oldest first.
@@ -76,10 +83,13 @@ impl Outboxes {
             writes_delayed_at: None,
             rng,
             busy_queues: BusyQueues::default(),
+            slow_calls: SlowCalls::default(),
+            is_simulated: false,
         }
     }
 
-    pub(crate) fn seed_rng(&mut self, seed: u64) {
+    pub(crate) fn make_deterministic(&mut self, seed: u64) {
+        self.is_simulated = true;
         self.rng = StdRng::seed_from_u64(seed);
     }
 
@@ -123,9 +133,16 @@ impl Outboxes {
         if let Some(unconfirmed) = unconfirmed {
             outbox.hold_until_confirmed(unconfirmed.last);
         }
+        // All slow batches have the same limit, or the less slow ones would starve the others.
+        let slowest = outbox.writes.iter().filter_map(|batch| batch.slow_call_time).max();
         let rank_if_ready = |(index, batch): (usize, &Batch)| {
             let (in_flight, remaining) = (in_flight(batch)?, batch.deadline.since(now));
-            if batch.is_bulk && remaining < env.min_useful_time() {
+            if (batch.weight() != BatchWeight::Light && remaining < env.min_useful_time())
+                || batch
+                    .slow_call_time
+                    .and(slowest)
+                    .is_some_and(|time| !slow_calls::has_room(in_flight, time))
+            {
                 return None;
             }
             if let Some(unconfirmed) = unconfirmed
@@ -236,7 +253,7 @@ impl Outboxes {
         &mut self,
         slot: usize,
         kind: BatchKind,
-        command_bytes: usize,
+        (command_bytes, slow_call_time): (usize, Option<Duration>),
         fits: impl Fn(&Batch) -> bool,
         clients: &mut Clients,
         env: &Environment,
@@ -265,9 +282,15 @@ impl Outboxes {
             return Some(batch);
         }
         let queue = self.by_user[user].queue_mut(kind);
+        let weight = BatchWeight::new(is_bulk, slow_call_time);
         let last_open = queue.iter().rposition(|batch| {
-            let is_same_class = batch.kind == kind && (batch.is_bulk == is_bulk || !is_write);
-            is_same_class && !batch.is_closed && !batch.is_exclusive
+            let is_same_class = batch.kind == kind && (batch.weight() == weight || !is_write);
+            // A new command mustn't inherit the fate of a batch that may never be sent.
+            let is_fresh = || batch.deadline.since(env.now()) >= env.timeout() / 2;
+            is_same_class
+                && (weight == BatchWeight::Light || is_fresh())
+                && !batch.is_closed
+                && !batch.is_exclusive
         });
         // A pipelining client needs space for its next commands too.
         let fits_pipeline = |batch: &Batch| {
@@ -311,8 +334,10 @@ impl Outboxes {
         batch.calls.wall_clock_ms = env.unix_millis();
         batch.calls.seed = self.rng.random();
         batch.calls.wants_log = !batch.calls.scripts.is_empty() && is_script_log_enabled();
+        let for_scheduling = (batch.kind == BatchKind::Executed).then_some(MIN_SLOW_TIME);
+        let thresholds = env.parameters().slow_log_threshold().into_iter().chain(for_scheduling);
         batch.report_request =
-            ReportRequest { slow_threshold: env.parameters().slow_log_threshold() };
+            ReportRequest { slow_threshold: thresholds.min().filter(|_| !self.is_simulated) };
         batch.calls.report = env.nodes_support_reports().then_some(batch.report_request);
         WorkItem::Batch(batch)
     }
@@ -344,9 +369,15 @@ impl Outboxes {
         let is_barrier = job.is_barrier();
         let fits =
             |batch: &Batch| batch.has_capacity_for_call(batch.call_size(call_bytes, &job.scripts));
-        let Some(batch) = self.join_batch(slot, kind, call_bytes, fits, clients, env) else {
+        let time =
+            (kind == BatchKind::Executed).then(|| self.slow_calls.expected_time(&job)).flatten();
+        // The rest of a pipeline follows its first command, but mustn't hold the others back.
+        let is_first = !matches!(clients[slot].state, ClientState::InBatch(_));
+        let Some(batch) = self.join_batch(slot, kind, (call_bytes, time), fits, clients, env)
+        else {
             return Disposition::Deferred;
         };
+        batch.slow_call_time = batch.slow_call_time.max(time.filter(|_| is_first));
         batch.add(id, BatchCommand::Job(job));
         if is_barrier {
             clients[slot].state = ClientState::Suspended;

@@ -15,6 +15,7 @@
 //! ```
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use bytes::Bytes;
 use raft_commands::redis;
@@ -50,6 +51,24 @@ pub(crate) enum BatchKind {
     Info,
 }
 
+/// Writes of different weights don't share a batch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum BatchWeight {
+    Light,
+    Bulk,
+    Slow,
+}
+
+impl BatchWeight {
+    pub(crate) const fn new(is_bulk: bool, slow_call_time: Option<Duration>) -> BatchWeight {
+        match slow_call_time {
+            Some(_) => BatchWeight::Slow,
+            None if is_bulk => BatchWeight::Bulk,
+            None => BatchWeight::Light,
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     /// Identifies the batch, so that a client can add further commands to it.
@@ -75,6 +94,8 @@ pub(crate) struct Batch {
     /// Whether the batch is for large commands and long pipelines. Those have batches of their own,
     /// so that a flood of them doesn't delay the clients that write little.
     pub(crate) is_bulk: bool,
+    /// If the batch is for calls that are known to be slow, how long the slowest takes.
+    pub(crate) slow_call_time: Option<Duration>,
     /// Whether nothing else may be added.
     pub(in crate::redis::gate) is_closed: bool,
     /// Whether only the client that started the batch may add to it.
@@ -158,7 +179,11 @@ impl Batch {
 
     /// Whether a new command for `other` could have joined this batch instead.
     pub(crate) fn is_same_class(&self, other: &Batch) -> bool {
-        (self.kind, self.is_bulk) == (other.kind, other.is_bulk)
+        (self.kind, self.weight()) == (other.kind, other.weight())
+    }
+
+    pub(crate) const fn weight(&self) -> BatchWeight {
+        BatchWeight::new(self.is_bulk, self.slow_call_time)
     }
 
     /// Whether a call of this size still fits.

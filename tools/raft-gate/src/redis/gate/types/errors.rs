@@ -56,6 +56,11 @@ pub(crate) fn not_ready_reply() -> Reply {
     Reply::Error("LOADING the cluster isn't ready; nothing was done, try again".into())
 }
 
+/// The reply to a command whose timeout was used up by earlier commands.
+pub(crate) fn behind_slow_calls_reply() -> Reply {
+    ErrorCode::Loading.reply("timed out behind slow scripts or commands; nothing was done")
+}
+
 /// The reply to a command that the cluster has rejected, or whose outcome is unknown.
 pub(crate) fn error_reply(error: &ClientError, user: UserId) -> Reply {
     match error.cause() {
