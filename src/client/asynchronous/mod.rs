@@ -452,7 +452,7 @@ impl AsyncClient {
         make_request: &impl Fn(Option<SessionHeader<'_>>) -> Result<ClientRequest, ClientError>,
         deadline: Time,
     ) -> Result<ReplyBody, ClientError> {
-        let guard = self.with_deadline(deadline, Arc::clone(window).acquire()).await?;
+        let guard = self.wait_for_earlier_writes(deadline, Arc::clone(window).acquire()).await?;
         let request = make_request(Some(guard.session_header()))?;
         window.reopen_state().add_dependency(dependency);
         let (reply, _) = self.submit(request, Some(guard), deadline, NO_BUFFER_LIMIT).await?;
@@ -473,12 +473,21 @@ impl AsyncClient {
         let deadline = self.0.clock.now() + timeout;
         // The number of an earlier attempt would keep the window from advancing.
         *seq = None;
-        // Only earlier writes can use up the numbers. Half the time must remain for this one.
-        let acquired =
-            self.with_deadline(self.0.clock.now() + timeout / 2, self.acquire_seq()).await;
-        *seq = acquired.map_err(|_| ClientError::rejected(held_back_reason(), Vec::new()))?;
+        *seq = self.wait_for_earlier_writes(deadline, self.acquire_seq()).await?;
         let request = make_request(seq.as_ref().map(SequenceGuard::session_header))?;
         self.execute_with_deadline(request, deadline).await
+    }
+
+    /// Awaits a sequence number for half of the remaining time. A write that was sent later would
+    /// probably end with an unknown outcome.
+    async fn wait_for_earlier_writes<T>(
+        &self,
+        deadline: Time,
+        acquire: impl Future<Output = T>,
+    ) -> Result<T, ClientError> {
+        let now = self.0.clock.now();
+        let acquired = self.with_deadline(now + deadline.since(now) / 2, acquire).await;
+        acquired.map_err(|_| ClientError::rejected(held_back_reason(), Vec::new()))
     }
 
     /// Acquires the next sequence number. Returns `None` if no session is open.

@@ -206,3 +206,20 @@ async fn retry_gives_up_its_old_number_and_a_full_window_is_busy() {
     ));
     write(&mut oldest, LONG_TIMEOUT).await.unwrap();
 }
+
+#[tokio::test]
+async fn put_that_gets_no_sequence_number_in_time_is_busy() {
+    let node = start_session_node(|seq| reply_to_write(seq, &PUT_RESPONSE));
+    let client = AsyncClient::new(node.options(Duration::from_secs(4)));
+    client.open_session(b"s").await.unwrap();
+    let mut numbers: Vec<_> = (0..SESSION_WINDOW).map(|_| None).collect();
+    for seq in &mut numbers {
+        let unsendable = ClientError::rejected(RejectionReason::CannotConnect, Vec::new());
+        client.write_retaining_seq(|_| Err(unsendable), seq, LONG_TIMEOUT).await.unwrap_err();
+    }
+    let reason = rejection_reason(client.put(b"k", b"v").await.unwrap_err());
+    assert!(
+        matches!(reason, RejectionReason::Node { code: RejectionCode::Busy, .. }),
+        "{reason:?}"
+    );
+}
