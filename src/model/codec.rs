@@ -173,6 +173,7 @@ impl<'a> ByteReader<'a> {
     }
 
     /// Reads a byte string with a one-byte length prefix. The length must be at most `bound`.
+    #[inline(always)]
     pub fn short_bytes(&mut self, field: &'static str, bound: u8) -> Result<&'a [u8], DecodeError> {
         let length = self.u8(field)?;
         self.check_bound(field, 1, u64::from(length), u64::from(bound))?;

@@ -9,10 +9,15 @@ pub const MAX_NAME_BYTES: u8 = 58;
 /// certificate name.
 #[must_use]
 pub fn is_valid_name(text: &str) -> bool {
-    let is_allowed =
-        |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_".contains(&byte);
-    (1..=usize::from(MAX_NAME_BYTES)).contains(&text.len())
-        && text.bytes().all(is_allowed)
-        && !text.starts_with('-')
-        && !text.ends_with('-')
+    parse_name(text.as_bytes()).is_some()
+}
+
+/// Returns `bytes` as text if they are a valid name.
+#[inline]
+#[must_use]
+pub fn parse_name(bytes: &[u8]) -> Option<&str> {
+    let is_valid = (1..=usize::from(MAX_NAME_BYTES)).contains(&bytes.len())
+        && bytes.iter().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_'))
+        && !matches!(bytes, [b'-', ..] | [.., b'-']);
+    str::from_utf8(bytes).ok().filter(|_| is_valid)
 }

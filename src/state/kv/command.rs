@@ -100,9 +100,6 @@ pub fn sets_values(command: &[u8]) -> bool {
 /// The key of a single-key command. The rest of the command isn't validated.
 #[inline(always)]
 pub(super) fn peek_key(command: &[u8]) -> Option<&[u8]> {
-    if let Some(put) = PlainPut::decode(command) {
-        return Some(put.key);
-    }
     let mut reader = ByteReader::new(command);
     reader.u8("operation").ok().filter(|tag| Operation::is_valid_tag(*tag))?;
     SessionHeader::decode(&mut reader).ok()?;

@@ -55,10 +55,8 @@ impl RawMachine for Store {
         }
         match &command {
             StoreCommand::Plain(Command::Change { operation, .. }, _) => {
-                // etcd clients can read earlier revisions, so the change journal must cover their
-                // keys.
-                if is_etcd_put(operation, context) {
-                    self.journal.cover(operation.key());
+                if let Operation::Put { key, .. } = operation {
+                    self.cover_etcd_put(key, context);
                 }
                 self.apply_operation(operation, context, out);
             }
@@ -176,11 +174,15 @@ impl RawMachine for Store {
     }
 }
 
-/// Whether the operation is a put from an etcd client. The gate (the `raft-gate` proxy) sends
-/// simple etcd puts as plain commands, so only the session name identifies them.
-fn is_etcd_put(operation: &Operation<'_>, context: &Context<'_>) -> bool {
-    let is_gate_session = |session: &[u8]| session.starts_with(GATE_SESSION_PREFIX.as_bytes());
-    matches!(operation, Operation::Put { .. }) && context.session().is_some_and(is_gate_session)
+impl Store {
+    /// Lets the journal cover a key if an etcd client puts it, since such clients can read earlier
+    /// revisions. Only the session's name identifies a simple etcd put.
+    #[inline(always)]
+    pub(super) fn cover_etcd_put(&mut self, key: &[u8], context: &Context<'_>) {
+        if context.session().is_some_and(|name| name.starts_with(GATE_SESSION_PREFIX.as_bytes())) {
+            self.journal.cover(key);
+        }
+    }
 }
 
 /// Whether an action in either branch attaches a key to a session of another user, as determined by

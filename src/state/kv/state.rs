@@ -5,7 +5,7 @@ use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
 use bytes::BytesMut;
-use raft_model::{Batch, DecodeError, EntryKind, EntryRef, Index, LogId, LogTime};
+use raft_model::{Batch, DecodeError, EntryRef, Index, LogId, LogTime};
 
 use super::changes::ChangeKind;
 use super::command::peek_key;
@@ -255,7 +255,6 @@ impl Machine {
     /// # Panics
     ///
     /// Panics if the entry doesn't directly follow the last applied entry.
-    #[inline(always)]
     pub fn apply(
         &mut self,
         entry: EntryRef<'_>,
@@ -269,11 +268,9 @@ impl Machine {
         // Drop what was cached for the previous entry.
         self.creation_indexes.take();
         self.store_mut().start_entry(entry.id().index, entry.payload());
-        if entry.kind() == EntryKind::COMMAND
-            && let Some(put) = PlainPut::decode(entry.payload())
-        {
-            put.apply(&mut self.state.0, entry.id(), entry.time(), out);
-            return Ok(ApplyResult::Answered { id: entry.id() });
+        if let Some((put, sender)) = PlainPut::from_entry(entry) {
+            let id = put.apply(&mut self.state.0, sender, entry.id(), entry.time(), out);
+            return Ok(ApplyResult::Answered { id });
         }
         self.decode_and_apply(entry, out)
     }
@@ -348,7 +345,8 @@ impl Machine {
     /// - the entry itself;
     /// - each condition and action of its transaction;
     /// - each key in a range that it compares or deletes;
-    /// - each key, session and cached response that was removed automatically;
+    /// - each key, session and cached response that was removed automatically, and every 32
+    ///   responses that their client no longer awaits;
     /// - each user, role and token that a permission change copied.
     #[must_use]
     pub const fn steps(&self) -> usize {

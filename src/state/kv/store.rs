@@ -167,7 +167,8 @@ impl Store {
                 let mut record = Record::new(StoredItem::from_item(item));
                 *bytes += item.value.len() as u64;
                 if let Some(old) = current {
-                    *hash_sum = hash_sum.wrapping_sub(old.hash_with_key(key));
+                    let old_hash = slot.cached_hash().unwrap_or_else(|| old.hash_with_key(key));
+                    *hash_sum = hash_sum.wrapping_sub(old_hash);
                     *bytes -= old.value.size();
                     record.version = old.version + 1;
                     record.create_index = old.create_index;
@@ -186,8 +187,9 @@ impl Store {
                 } else {
                     *bytes += key.len() as u64;
                 }
-                *hash_sum = hash_sum.wrapping_add(plain_key_hash(key, record.item()));
-                slot.set(record);
+                let hash = plain_key_hash(key, record.item());
+                *hash_sum = hash_sum.wrapping_add(hash);
+                slot.set_with_hash(record, hash);
                 let Record { version, create_index, .. } = record;
                 Ok(Record { value, version, mod_index: index, create_index })
             },
@@ -225,7 +227,7 @@ impl Store {
             let key = key.as_bytes();
             let record =
                 self.records.remove(key).expect("every key in the expiry index has a record");
-            self.subtract_from_totals(key, record.as_ref());
+            self.subtract_from_totals(key, record.as_ref(), record.as_ref().hash_with_key(key));
             let last_version = record.as_ref().to_key_version(key, Expiry::WithSession(session));
             let previous = if self.journal.covers(key) {
                 PreviousVersion::capture(Some(last_version))
@@ -247,19 +249,19 @@ impl Store {
     fn remove_unrecorded(&mut self, key: &[u8]) -> bool {
         // Check first, because `remove` copies the nodes shared with a clone even if the key is
         // absent.
-        if self.records.get(key).is_none() {
+        let Some(hash) = self.records.get_hash(key, |record| record.hash_with_key(key)) else {
             return false;
-        }
+        };
         let Some(record) = self.records.remove(key) else { return false };
-        self.subtract_from_totals(key, record.as_ref());
+        self.subtract_from_totals(key, record.as_ref(), hash);
         self.expiry_index.remove(key);
         record.value.discard(&mut self.garbage);
         true
     }
 
     /// Subtracts a removed key from the hash sum and the total size.
-    fn subtract_from_totals(&mut self, key: &[u8], record: RecordRef<'_>) {
-        self.hash_sum = self.hash_sum.wrapping_sub(record.hash_with_key(key));
+    fn subtract_from_totals(&mut self, key: &[u8], record: RecordRef<'_>, hash: u128) {
+        self.hash_sum = self.hash_sum.wrapping_sub(hash);
         self.hash_sum = self.hash_sum.wrapping_sub(create_index_hash(key, record.stored_item()));
         self.bytes -= key.len() as u64 + record.value.size();
     }
@@ -488,6 +490,34 @@ mod tests {
         assert_ne!(set_field(&mut store, 1900), late_address);
         while image.next_chunk(&mut BytesMut::new(), 300_000) {}
         assert!(image.is_intact());
+    }
+
+    #[test]
+    fn cached_hash_is_right_after_any_two_writes() {
+        let writes: [fn(&mut Store, Index); 6] = [
+            |store, index| _ = store.put(b"k", &[index.0 as u8; 2000], None, index),
+            |store, index| _ = store.put(b"k", &[1; 500], None, index),
+            // This inline value is as long as a hash.
+            |store, index| _ = store.put(b"k", &[1; 16], None, index),
+            |store, _| _ = store.remove(b"k", ChangeKind::ExpiredAfter),
+            |store, _| _ = store.records.relocate_pages(b"", 1),
+            |store, index| {
+                let effect =
+                    Effect::SetField { kind: MapKind::Hash, field: b"f", value: &[0; 2000] };
+                store.apply_effect(b"k", effect, index);
+            },
+        ];
+        // The high index needs a wide record.
+        for start in [2, 1 << 50] {
+            for (second, third) in writes.into_iter().flat_map(|a| writes.map(|b| (a, b))) {
+                let mut store = Store::default();
+                writes[0](&mut store, Index(start));
+                assert!(store.records.get_hash(b"k", |_| panic!("it isn't cached")).is_some());
+                second(&mut store, Index(start + 1));
+                third(&mut store, Index(start + 2));
+                assert!(snapshot_passes_hash_check(&store));
+            }
+        }
     }
 
     #[test]

@@ -29,6 +29,7 @@ use super::checkpoint::{Checkpoint, CheckpointReport, FEATURE_LEVEL, FeatureLeve
 use super::command::{CLOSE_SESSION, Envelope, OPEN_SESSION, SessionHeader};
 use super::custom::split_command;
 use super::fields::{MAX_CACHED_RESPONSE_BYTES, MAX_REMOVED_PER_ENTRY};
+use super::key::are_equal;
 use super::sessions::{Admission, CommandRejection, EntryStamp};
 use super::settings::Settings;
 use super::state::ReplicatedState;
@@ -241,7 +242,7 @@ impl<M: RawMachine> ReplicatedState<M> {
         self.last_apply_steps = 1;
         self.common.applied = id;
         self.common.log_time = self.log_time.max(time);
-        if self.sessions.len() > 0 {
+        if self.sessions.may_have_expired(&self.settings, self.log_time) {
             self.expire_sessions();
         }
         self.call_machine(M::expire);
@@ -354,8 +355,11 @@ impl<M: RawMachine> ReplicatedState<M> {
     }
 
     /// Whether a session belongs to another user.
+    #[inline(always)]
     fn is_foreign_session(&self, session: &[u8], user: &str) -> bool {
-        self.sessions.owner(session).is_some_and(|owner| owner != user)
+        self.sessions
+            .owner(session)
+            .is_some_and(|owner| !are_equal(owner.as_bytes(), user.as_bytes()))
     }
 
     /// Opens or closes a session or runs the command, and appends the response. A rejection changes
@@ -391,11 +395,11 @@ impl<M: RawMachine> ReplicatedState<M> {
             Envelope::Command(session) => {
                 if let Some(session) = &session {
                     let admission = self.common.sessions.admit(session, owner, now)?;
-                    if let Admission::Retry { id: first_attempt_id, response } = admission {
+                    if let Admission::Retry(cached) = admission {
                         // This is a retry: return the cached response, and don't run the command
                         // again.
-                        out.extend_from_slice(&response);
-                        return Ok(first_attempt_id);
+                        out.extend_from_slice(cached.response);
+                        return Ok(cached.id);
                     }
                 }
                 let response_start = out.len();
@@ -478,7 +482,10 @@ impl<M: RawMachine> ReplicatedState<M> {
         self.update_session_keys();
         let step_limit = self.last_apply_steps + MAX_REMOVED_PER_ENTRY;
         let max_sessions = u64::from(self.settings.max_sessions);
-        while self.last_apply_steps < step_limit && self.evictable_session_count() > max_sessions {
+        while self.sessions.len() > max_sessions
+            && self.last_apply_steps < step_limit
+            && self.evictable_session_count() > max_sessions
+        {
             // The current entry's session is never evicted.
             let current_index = self.applied.index;
             let exempts_leases = self.exempts_leases();
@@ -501,7 +508,7 @@ impl<M: RawMachine> ReplicatedState<M> {
     /// `self.last_apply_steps`.
     #[inline(always)]
     fn notify_ended_sessions(&mut self) {
-        self.last_apply_steps += self.common.sessions.take_removed_count();
+        self.last_apply_steps += self.common.sessions.take_removal_steps();
         while let Some(name) = self.common.sessions.pop_ended() {
             self.call_machine(|machine, context| machine.end_session(context, name.as_bytes()));
         }

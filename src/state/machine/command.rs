@@ -125,6 +125,11 @@ impl<'a> Envelope<'a> {
             // Fast path for the common case: a store command (tag below `OPEN_SESSION`) without a
             // session.
             [0..OPEN_SESSION, NO_FLAGS, ..] => Ok(Envelope::Command(None)),
+            [0..OPEN_SESSION, ..] => {
+                let mut reader = ByteReader::new(command);
+                reader.u8("operation")?;
+                SessionHeader::decode(&mut reader).map(Envelope::Command)
+            }
             _ => Envelope::decode_slow(command),
         }
     }
@@ -167,6 +172,7 @@ impl<'a> Envelope<'a> {
     }
 
     /// The name of the session that the command belongs to, opens or closes.
+    #[inline]
     pub fn session_name(&self) -> Option<&'a [u8]> {
         match self {
             Envelope::Command(session) => session.map(|header| header.id.name),
@@ -204,6 +210,7 @@ impl<'a> SessionId<'a> {
         out.put_u64_le(self.opened_at.0);
     }
 
+    #[inline(always)]
     fn decode(reader: &mut ByteReader<'a>) -> Result<SessionId<'a>, DecodeError> {
         let name = read_session_name(reader)?;
         Ok(SessionId { name, opened_at: LogTime(reader.u64("opening time")?) })

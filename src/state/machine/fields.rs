@@ -56,6 +56,7 @@ pub fn read_bounded_u8(
 }
 
 /// Reads a sequence number, from 1 to 2^64 - 2. `u64::MAX` is reserved to mark a closed session.
+#[inline(always)]
 pub(crate) fn read_seq(reader: &mut ByteReader<'_>) -> Result<u64, DecodeError> {
     match reader.u64("number")? {
         seq @ (0 | u64::MAX) => Err(reader.invalid("number", 8, seq)),
@@ -64,6 +65,7 @@ pub(crate) fn read_seq(reader: &mut ByteReader<'_>) -> Result<u64, DecodeError> 
 }
 
 /// Reads a session name: a one-byte length, then 1 to [`MAX_SESSION_NAME_BYTES`] bytes.
+#[inline(always)]
 pub(crate) fn read_session_name<'a>(reader: &mut ByteReader<'a>) -> Result<&'a [u8], DecodeError> {
     let name = reader.short_bytes("session name", MAX_SESSION_NAME_BYTES)?;
     if name.is_empty() {

@@ -30,12 +30,17 @@ pub enum Key {
 
 impl Key {
     /// Copies the bytes.
+    #[inline(always)]
     pub fn new(key: &[u8]) -> Key {
         if key.len() > MAX_INLINE_BYTES {
             return Key::Heap(key.into());
         }
         let mut bytes = [0; MAX_INLINE_BYTES];
-        bytes[..key.len()].copy_from_slice(key);
+        // Copies of a constant length need no call.
+        let (head, tail) = key.split_at(key.len().min(HEAD_BYTES));
+        bytes[..HEAD_BYTES].copy_from_slice(&read_uint_le(head).to_le_bytes());
+        bytes[HEAD_BYTES..]
+            .copy_from_slice(&read_uint_le(tail).to_le_bytes()[..MAX_INLINE_BYTES - HEAD_BYTES]);
         Key::Inline { length: key.len() as u8, bytes }
     }
 
@@ -143,6 +148,20 @@ pub(crate) fn binary_search<'a>(
     Err(low)
 }
 
+/// Equivalent to `==`, without a call of `memcmp` for short keys and names.
+#[inline(always)]
+pub fn are_equal(left: &[u8], right: &[u8]) -> bool {
+    match left.len() {
+        len if len != right.len() => false,
+        0..16 => read_uint_le(left) == read_uint_le(right),
+        16..=32 => {
+            left.first_chunk::<16>() == right.first_chunk()
+                && left.last_chunk::<16>() == right.last_chunk()
+        }
+        _ => left == right,
+    }
+}
+
 /// Equivalent to `cmp`. Most keys are short or differ early, so calling `memcmp` would be slower.
 #[inline(always)]
 fn compare_bytes(left: &[u8], right: &[u8]) -> Ordering {
@@ -207,6 +226,20 @@ impl fmt::Debug for Key {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_byte_counts_in_copies_and_for_equality() {
+        for length in 1..=40 {
+            let bytes: Vec<u8> = (1..=length).collect();
+            assert_eq!(Key::new(&bytes).as_bytes(), bytes);
+            assert!(are_equal(&bytes, &bytes) && !are_equal(&bytes, &[&bytes[..], &[0]].concat()));
+            for position in 0..bytes.len() {
+                let mut other = bytes.clone();
+                other[position] = 0;
+                assert!(!are_equal(&bytes, &other), "{other:?}");
+            }
+        }
+    }
 
     #[test]
     fn key_fits_in_three_words() {

@@ -8,7 +8,7 @@ use bytes::BytesMut;
 use raft_model::{DecodeError, Hash128, LogId, LogTime};
 
 use super::command::SessionHeader;
-use super::sessions::{SequenceOutcome, SessionQuery, SessionState, SessionTable};
+use super::sessions::{SessionQuery, SessionState, SessionTable};
 use super::settings::Settings;
 use super::users::{Permissions, UserQuery};
 use super::{Context, Error, RawMachine};
@@ -140,13 +140,9 @@ impl CommonState {
         header: &SessionHeader<'_>,
         user: Option<&str>,
     ) -> Option<(LogId, &[u8])> {
-        let name = header.id.name;
-        let is_same_session = self.sessions.opened_at(name) == Some(header.id.opened_at)
-            && self.sessions.owner(name).is_none_or(|owner| Some(owner) == user);
-        match self.sessions.outcome(name, header.number) {
-            SequenceOutcome::Done { id, answer } if is_same_session => Some((id, answer)),
-            _ => None,
-        }
+        let cached = self.sessions.cached_response(header)?;
+        let is_own = self.sessions.owner(header.id.name).is_none_or(|owner| Some(owner) == user);
+        is_own.then_some((cached.id, cached.response))
     }
 
     /// The last entry that was applied.

@@ -25,6 +25,9 @@ use crate::machine::tree::{Tree, TreeBuilder};
 /// Finding a page takes about as long as copying this many bytes.
 const PAGE_LOOKUP_COST_BYTES: usize = 4096;
 
+/// From this size on, a value's hash is worth its memory.
+const MIN_BYTES_TO_CACHE_HASH: usize = 1000;
+
 /// The lower bound of the first page, which sorts before every key.
 const FIRST_PAGE_BOUND: &[u8] = b"";
 
@@ -92,7 +95,19 @@ impl RecordSlot<'_> {
 
     #[inline(always)]
     pub(super) fn set(self, record: RecordRef<'_>) {
-        self.page.set(self.search_result, self.key, record);
+        self.page.set(self.search_result, self.key, record, None);
+    }
+
+    /// Like `set`. With a large value, `hash` is kept until the record is set again.
+    #[inline(always)]
+    pub(super) fn set_with_hash(self, record: RecordRef<'_>, hash: u128) {
+        let hash = (record.value.bytes().len() >= MIN_BYTES_TO_CACHE_HASH).then_some(hash);
+        self.page.set(self.search_result, self.key, record, hash);
+    }
+
+    #[inline(always)]
+    pub(super) fn cached_hash(&self) -> Option<u128> {
+        self.page.cached_hash(self.search_result.ok()?)
     }
 }
 
@@ -120,6 +135,17 @@ impl RecordMap {
         let (_, page) = self.page_for(key);
         let position = page.find(key).ok()?;
         Some(page.record(position))
+    }
+
+    /// The cached hash of an existing key, or else what `compute` makes of its record.
+    pub(super) fn get_hash(
+        &self,
+        key: &[u8],
+        compute: impl FnOnce(RecordRef<'_>) -> u128,
+    ) -> Option<u128> {
+        let (_, page) = self.page_for(key);
+        let position = page.find(key).ok()?;
+        Some(page.cached_hash(position).unwrap_or_else(|| compute(page.record(position))))
     }
 
     /// Calls `update` to read and set the record of `key` with a single search.

@@ -197,6 +197,11 @@ impl Page {
         record::decode(bytes, || &self.external_values()[position])
     }
 
+    #[inline(always)]
+    pub(super) fn cached_hash(&self, position: usize) -> Option<u128> {
+        record::cached_hash(self.cells().cell(self.record_cell(position)))
+    }
+
     /// Returns `Ok` with the position of `key`, or `Err` with the position at which it would be
     /// inserted.
     pub(super) fn find(&self, key: &[u8]) -> Result<usize, usize> {
@@ -244,10 +249,11 @@ impl Page {
         search_result: Result<usize, usize>,
         key: &[u8],
         record: RecordRef<'_>,
+        hash: Option<u128>,
     ) {
         match search_result {
             Ok(position) if self.try_overwrite(position, record) => {}
-            _ => self.splice_record(search_result, key, record),
+            _ => self.splice_record(search_result, key, record, hash),
         }
     }
 
@@ -274,8 +280,10 @@ impl Page {
         search_result: Result<usize, usize>,
         key: &[u8],
         record: RecordRef<'_>,
+        hash: Option<u128>,
     ) {
-        let encoded = EncodedRecord::new(record);
+        let hash = hash.map(u128::to_le_bytes);
+        let encoded = EncodedRecord::new(record).with_hash(hash.as_ref());
         let len_without_record = match search_result {
             Ok(position) => self.byte_len() - self.cells().cell(self.record_cell(position)).len(),
             Err(_) => self.byte_len() + TABLE_BYTES_PER_KEY + key.len(),

@@ -11,7 +11,10 @@
 //! |---|---|
 //! | `PLAIN` | an inline string |
 //! | a [`MapKind`] | an inline map that consists of one leaf |
-//! | `EXTERNAL` | any larger value, which has its own allocation and takes no bytes in the record |
+//! | `EXTERNAL` | any larger value, which has its own allocation |
+//!
+//! In place of an external value, a record may have the key's contribution to the state hash. The
+//! old value then needn't be read when it is replaced or deleted.
 
 use raft_model::{Index, read_uint_le};
 
@@ -54,6 +57,13 @@ pub(super) fn decode<'a>(
     Record { value, version, mod_index: Index(mod_index), create_index: Index(create_index) }
 }
 
+/// The hash that was stored with [`EncodedRecord::with_hash`].
+#[inline(always)]
+pub(super) fn cached_hash(bytes: &[u8]) -> Option<u128> {
+    let has_hash = bytes[0] & !WIDE_FLAG == EXTERNAL && bytes.len() > MAX_HEADER_BYTES;
+    bytes.last_chunk().filter(|_| has_hash).map(|hash| u128::from_le_bytes(*hash))
+}
+
 /// Decodes the three metadata integers of `WIDTH` bytes each, and returns them with the remaining
 /// bytes.
 #[inline(always)]
@@ -69,7 +79,7 @@ pub(super) struct EncodedRecord<'a> {
     /// The tag and the metadata. Only the first `header_len` bytes are used.
     header: [u8; MAX_HEADER_BYTES],
     header_len: usize,
-    /// The inline value. Empty if the value is external.
+    /// The inline value. For an external value, its hash or nothing.
     pub(super) inline: &'a [u8],
     /// The value, if it isn't inline. The page stores it in a separate list.
     pub(super) external: Option<ValueRef<'a>>,
@@ -103,6 +113,12 @@ impl<'a> EncodedRecord<'a> {
             | field(2, create_index.0);
         header[..NARROW_HEADER_BYTES].copy_from_slice(&narrow.to_le_bytes());
         EncodedRecord { header, header_len: NARROW_HEADER_BYTES, inline, external }
+    }
+
+    /// Adds the hash if the value is external.
+    pub(super) fn with_hash(self, hash: Option<&'a [u8; 16]>) -> EncodedRecord<'a> {
+        let inline = self.external.and(hash).map_or(self.inline, |hash| hash);
+        EncodedRecord { inline, ..self }
     }
 
     pub(super) fn header(&self) -> &[u8] {

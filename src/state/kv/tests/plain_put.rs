@@ -54,18 +54,25 @@ fn shortcut_agrees_at_every_feature_level_while_keys_and_sessions_expire() {
 
 proptest! {
     #[test]
-    fn shortcut_decodes_exactly_the_plain_puts(position in 0..16_usize, byte in 0..6_u8, length in 10..17_usize) {
-        let mut bytes = encode_put(b"ke", b"va");
-        bytes.resize(16, 0);
-        bytes[position] = byte;
-        bytes.truncate(length);
+    fn shortcut_decodes_exactly_the_plain_puts(
+        has_session: bool,
+        position: prop::sample::Index,
+        byte in 0..6_u8,
+        missing_bytes in 0..5_usize,
+    ) {
+        let session = has_session.then_some(SessionHeader { id: session("s", 1), number: 3, lowest: 2 });
+        let operation = Operation::Put { key: b"ke", value: b"va" };
+        let mut bytes = encode_command(&Command::Change { session, operation });
+        bytes.extend([0; 2]);
+        *position.get_mut(&mut bytes) = byte;
+        bytes.truncate(bytes.len() - missing_bytes);
         let expected = match Command::decode_with_requirements(&bytes) {
-            Ok((Command::Change { session: None, operation: Operation::Put { key, value } }, requirements)) => {
+            Ok((Command::Change { session, operation: Operation::Put { key, value } }, requirements)) => {
                 prop_assert_eq!(required_feature_level(&bytes, 99), Ok(requirements.feature_level));
-                Some((key, value))
+                Some((session, key, value))
             }
             _ => None,
         };
-        prop_assert_eq!(PlainPut::decode(&bytes).map(|put| (put.key, put.value)), expected);
+        prop_assert_eq!(PlainPut::decode(&bytes).map(|put| (put.session, put.key, put.value)), expected);
     }
 }

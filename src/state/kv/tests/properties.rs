@@ -187,7 +187,21 @@ pub(super) fn arb_steps() -> impl Strategy<Value = Vec<TestStep>> {
         1 => (4..9_u32).prop_map(TestStep::RaiseLevel),
         4 => (0..3_u64).prop_map(TestStep::AdvanceTime),
     ];
-    prop::collection::vec(step, 1..120)
+    let steps = prop_oneof![12 => step.prop_map(|step| vec![step]), 1 => arb_pipeline()];
+    prop::collection::vec(steps, 1..120).prop_map(|steps| steps.concat())
+}
+
+/// Generates consecutive commands of one session, the first of which may open it.
+fn arb_pipeline() -> impl Strategy<Value = Vec<TestStep>> {
+    let operations = prop::collection::vec(arb_session_operation(), 2..9);
+    (arb_session_id(), operations, 0..4_u64).prop_map(|(id, operations, depth)| {
+        let to_step = |(number, operation): (u64, _)| {
+            let session =
+                Some(SessionHeader { id, number, lowest: number.saturating_sub(depth).max(1) });
+            TestStep::Command(encode_command(&Command::Change { session, operation }))
+        };
+        (1..).zip(operations).map(to_step).collect()
+    })
 }
 
 /// An applied entry and its result.

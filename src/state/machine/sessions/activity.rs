@@ -1,8 +1,8 @@
 //! Orders sessions by their last activity (LRU), which determines the next session to expire or be
 //! evicted.
 //!
-//! Each log entry belongs to at most one session, so sessions are keyed by the index of their last
-//! entry.
+//! Each log entry belongs to at most one session, so sessions are keyed by the index of an entry
+//! from their latest run.
 
 use raft_model::{Index, LogTime};
 
@@ -107,14 +107,18 @@ impl ActivityIndex {
     }
 
     /// Returns the session to evict when there are too many: the least recently active one,
-    /// preferring sessions without keys. Never returns the session of the entry at `current_index`,
+    /// preferring sessions without keys. Never returns the session of the current entry,
     /// nor a lease if `exempt_leases` is set.
-    pub(crate) fn next_to_evict(&self, current_index: Index, exempt_leases: bool) -> Option<&Key> {
+    pub(crate) fn next_to_evict(
+        &self,
+        is_current: impl Fn(&Key) -> bool,
+        exempt_leases: bool,
+    ) -> Option<&Key> {
         let classes: &[SessionClass] =
             if exempt_leases { &[SessionClass::Ordinary] } else { &SessionClass::ALL };
         [&self.without_keys, &self.with_keys].into_iter().find_map(|queues| {
             let heads = classes.iter().filter_map(|class| queues[*class as usize].first());
-            let candidates = heads.filter(|(index, _)| **index != current_index);
+            let candidates = heads.filter(|(_, activity)| !is_current(&activity.name));
             let (_, activity) = candidates.min_by_key(|(index, _)| **index)?;
             Some(&activity.name)
         })

@@ -38,6 +38,7 @@ pub(crate) fn session_hash(session: &SessionRecord<'_>) -> u128 {
 }
 
 /// Hashes a cached response.
+#[inline(always)]
 pub(crate) fn response_hash(session_name: &[u8], record: &ResponseRecord<'_>) -> u128 {
     Hash128::element(RESPONSE_HASH_TAG)
         .bytes(&[session_name.len() as u8])

@@ -7,6 +7,8 @@
 
 mod admission;
 mod diff;
+mod map;
+mod responses;
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -15,15 +17,15 @@ use std::time::Duration;
 use raft_model::{Index, LogId, LogTime};
 
 pub(crate) use self::diff::SessionChange;
+use self::map::SessionMap;
+use self::responses::{ResponseRing, ResponseTotals};
 use super::activity::ActivityIndex;
-use super::hash::{response_hash, session_hash};
 use super::rejection::CommandRejection;
 use super::state::{SequenceOutcome, SessionState};
 use super::{CACHED_RESPONSE_OVERHEAD, SESSION_WINDOW};
 use crate::machine::command::SessionId;
 use crate::machine::fields::MAX_CACHED_RESPONSE_BYTES;
 use crate::machine::key::Key;
-use crate::machine::prefetch::prefetch;
 use crate::machine::settings::{MIN_RESPONSE_CACHE_BYTES, Settings};
 use crate::machine::snapshot::{ResponseRecord, SessionRecord};
 use crate::machine::tree::{Tree, TreeValue};
@@ -38,16 +40,19 @@ const _: () = assert!(
         <= MIN_RESPONSE_CACHE_BYTES
 );
 
+/// Dropping this many responses that a client has received is about as much work as a put.
+const ACKNOWLEDGED_PER_STEP: usize = 32;
+
 /// The `expect` message for the invariant that all indexes contain the same sessions.
 const INDEXES_IN_SYNC: &str = "all maps hold the same sessions";
 
-/// A session's expiry time, and the log index of its last activity.
+/// A session's expiry time, and a log index that orders it by its last activity.
 pub type SessionDeadline = (LogTime, Index);
 
 /// All known sessions. Cloning takes constant time.
 #[derive(Clone, Debug, Default)]
 pub struct SessionTable {
-    by_name: Tree<Key, Session>,
+    by_name: SessionMap,
     /// The sessions ordered by their last activity.
     pub(crate) activity: ActivityIndex,
     /// The sessions that have a per-session timeout, ordered by deadline.
@@ -55,16 +60,15 @@ pub struct SessionTable {
     /// The latest open time of an evicted session. No session can be opened with this time or an
     /// earlier one.
     eviction_watermark: LogTime,
-    cached_response_bytes: u64,
-    hash_sum: u128,
+    response_totals: ResponseTotals,
+    /// A log time and a cluster-wide timeout with which no session in the indexes has expired.
+    expiry_checked_for: Option<(LogTime, Duration)>,
     /// The sessions that have ended and whose keys are still to be deleted.
     ended_sessions: Vec<Key>,
-    /// The number of sessions and responses removed since the last
-    /// [`SessionTable::take_removed_count`], excluding the single response that most commands drop.
-    removed_count: usize,
+    removal_steps: usize,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct Session {
     opened_at: LogTime,
     /// The lowest sequence number whose response the client still awaits, or `CLOSED_SEQ`.
@@ -72,6 +76,9 @@ struct Session {
     /// The index of the last entry that belonged to the session.
     active_index: Index,
     active_at: LogTime,
+    /// Stands for `active_index` in the indexes. It isn't updated during a run of the session's
+    /// entries with one log time, which changes neither the order of the sessions nor a deadline.
+    indexed_at: Index,
     /// The per-session timeout, if any.
     timeout: Option<Duration>,
     /// The user who opened the session. Cleared when it is closed.
@@ -80,27 +87,12 @@ struct Session {
     nonce: Option<u64>,
     /// Whether any keys are attached to the session.
     has_keys: bool,
-    /// The cached responses, by sequence number.
-    responses: Tree<u64, CachedResponse>,
-}
-
-#[derive(Clone, Debug)]
-struct CachedResponse {
-    /// The entry that executed the command.
-    id: LogId,
-    response: Arc<[u8]>,
+    responses: ResponseRing,
 }
 
 impl TreeValue for Session {}
 
 impl TreeValue for Key {}
-
-impl TreeValue for CachedResponse {
-    fn prefetch_refcount(&self) {
-        // The reference count is stored just before the bytes.
-        prefetch(&self.response, 1);
-    }
-}
 
 /// The id and log time of the entry being applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -111,11 +103,11 @@ pub(crate) struct EntryStamp {
 
 /// How to handle a command that its session has admitted.
 #[derive(Debug)]
-pub(crate) enum Admission {
+pub(crate) enum Admission<'a> {
     /// The sequence number is new: execute the command and cache the response.
     FirstAttempt,
-    /// The entry `id` has already executed the command, with this response.
-    Retry { id: LogId, response: Arc<[u8]> },
+    /// An earlier entry has already executed the command.
+    Retry(ResponseRecord<'a>),
 }
 
 /// Whether a command may open a session.
@@ -153,16 +145,16 @@ impl SessionTable {
             SessionLookup::New => self.create(id, 1, timeout, nonce, owner, now),
             SessionLookup::Existing => {
                 let session = self.by_name.get(id.name).expect("the session was just looked up");
-                let lowest_seq = session.lowest_seq;
-                if lowest_seq == CLOSED_SEQ {
+                if session.lowest_seq == CLOSED_SEQ {
                     return Err(CommandRejection::SessionForgotten);
                 }
                 if nonce.is_some() && nonce != session.nonce {
                     return Err(CommandRejection::SessionInUse { opened_at: id.opened_at });
                 }
-                // The order matters, because `touch` indexes the session by its timeout.
-                self.set_timeout(id.name, timeout);
-                self.touch(id.name, lowest_seq, now);
+                self.reindex(id.name, |session| {
+                    session.timeout = timeout;
+                    session.mark_active(now);
+                });
             }
         }
         Ok(())
@@ -183,12 +175,24 @@ impl SessionTable {
                 // A client retries the close after a lost response, but the session must end only
                 // once.
                 self.ended_sessions.extend(self.opened_at(id.name).map(|_| Key::new(id.name)));
-                self.touch(id.name, CLOSED_SEQ, now);
+                self.advance_window(id.name, CLOSED_SEQ);
+                self.reindex(id.name, |session| {
+                    // A closed session has nothing to protect, and any user may take its name.
+                    session.owner = None;
+                    session.mark_active(now);
+                });
             }
             Err(CommandRejection::SessionForgotten) => {}
             Err(other) => return Err(other),
         }
         Ok(())
+    }
+
+    /// Whether [`SessionTable::expire_next`] is worth calling. Most entries have the same log time
+    /// as their predecessor.
+    #[inline]
+    pub(crate) fn may_have_expired(&self, settings: &Settings, now: LogTime) -> bool {
+        self.by_name.len() > 0 && self.expiry_checked_for != Some((now, settings.session_timeout))
     }
 
     /// Evicts the next session that has expired, and returns whether there was one. An etcd lease
@@ -201,6 +205,7 @@ impl SessionTable {
         now: LogTime,
     ) -> bool {
         if self.next_deadline(settings, has_lease_limits).is_none_or(|deadline| deadline > now) {
+            self.expiry_checked_for = Some((now, settings.session_timeout));
             return false;
         }
         let name = match self.by_deadline.first() {
@@ -221,28 +226,26 @@ impl SessionTable {
         self.ended_sessions.pop()
     }
 
-    /// Returns the number of sessions and responses removed since the last call, excluding the
-    /// single response that most commands drop.
-    pub(crate) const fn take_removed_count(&mut self) -> usize {
-        std::mem::replace(&mut self.removed_count, 0)
+    /// Returns the work of removing sessions and responses since the last call, in steps.
+    pub(crate) const fn take_removal_steps(&mut self) -> usize {
+        std::mem::replace(&mut self.removal_steps, 0)
     }
 
     /// Evicts the least recently active session, preferring sessions without keys. The session of
     /// the entry at `current_index` is never evicted, so there must be another.
     pub(crate) fn evict_one(&mut self, current_index: Index, exempt_leases: bool) {
-        let name = self.activity.next_to_evict(current_index, exempt_leases).cloned();
+        let is_current = |name: &Key| {
+            self.by_name.get(name.as_bytes()).expect(INDEXES_IN_SYNC).active_index == current_index
+        };
+        let name = self.activity.next_to_evict(is_current, exempt_leases).cloned();
         self.evict(&name.expect("an evictable session exists"));
     }
 
     /// Records whether the named session has attached keys. Does nothing if it doesn't exist.
     pub(crate) fn set_has_keys(&mut self, name: &[u8], has_keys: bool) {
-        if self.by_name.get(name).is_none_or(|session| session.has_keys == has_keys) {
-            return;
+        if self.by_name.get(name).is_some_and(|session| session.has_keys != has_keys) {
+            self.reindex(name, |session| session.has_keys = has_keys);
         }
-        let session = self.by_name.get_mut(name).expect("the session was just looked up");
-        session.has_keys = has_keys;
-        let key = self.activity.remove(!has_keys, session.active_index).expect(INDEXES_IN_SYNC);
-        self.activity.insert(has_keys, &session.to_record(name), key);
     }
 
     /// When the next session expires.
@@ -251,7 +254,7 @@ impl SessionTable {
         settings: &Settings,
         has_lease_limits: bool,
     ) -> Option<LogTime> {
-        // This runs for every entry, and many clusters have no sessions.
+        // This runs in every iteration, and many clusters have no sessions.
         if self.by_name.len() == 0 {
             return None;
         }
@@ -277,8 +280,7 @@ impl SessionTable {
 
     /// Iterates over the states of the sessions after `name`, in name order.
     pub fn states_after(&self, name: &[u8]) -> impl Iterator<Item = (&[u8], SessionState)> {
-        let sessions = self.by_name.iter_from(Bound::Excluded(name));
-        sessions.map(|(name, session)| (name.as_bytes(), session.state()))
+        self.by_name.iter_after(name).map(|(name, session)| (name, session.state()))
     }
 
     /// Iterates over the sessions with a per-session timeout that expire after `deadline`, earliest
@@ -295,9 +297,9 @@ impl SessionTable {
     /// Returns the outcome of the command with sequence number `seq`.
     pub(crate) fn outcome(&self, name: &[u8], seq: u64) -> SequenceOutcome<'_> {
         let Some(session) = self.by_name.get(name) else { return SequenceOutcome::Forgotten };
-        match session.responses.get(&seq) {
-            Some(CachedResponse { id, response }) => {
-                SequenceOutcome::Done { id: *id, answer: response }
+        match session.responses.get(seq) {
+            Some(ResponseRecord { id, response, .. }) => {
+                SequenceOutcome::Done { id, answer: response }
             }
             None if seq < session.lowest_seq => SequenceOutcome::Forgotten,
             None => SequenceOutcome::NotDone,
@@ -312,6 +314,7 @@ impl SessionTable {
     }
 
     /// Returns the owner of the named session, if it has one.
+    #[inline(always)]
     pub(crate) fn owner(&self, name: &[u8]) -> Option<&str> {
         self.by_name.get(name)?.owner.as_deref()
     }
@@ -323,12 +326,12 @@ impl SessionTable {
 
     /// The bytes that cached responses count toward [`Settings::max_answer_bytes`].
     pub(crate) const fn cached_response_bytes(&self) -> u64 {
-        self.cached_response_bytes
+        self.response_totals.charged_bytes
     }
 
     /// The sum of the hashes of all sessions and their cached responses.
-    pub(crate) const fn hash_sum(&self) -> u128 {
-        self.hash_sum
+    pub(crate) fn hash_sum(&self) -> u128 {
+        self.by_name.hash_sum().wrapping_add(self.response_totals.hash_sum)
     }
 
     /// The latest open time of an evicted session.
@@ -342,10 +345,8 @@ impl SessionTable {
         &self,
         name: &[u8],
     ) -> impl Iterator<Item = (SessionRecord<'_>, impl Iterator<Item = ResponseRecord<'_>>)> {
-        self.by_name.iter_from(Bound::Excluded(name)).map(|(name, session)| {
-            let responses = session.responses.iter();
-            let responses = responses.map(|(&seq, cached)| cached.to_record(seq));
-            (session.to_record(name.as_bytes()), responses)
+        self.by_name.iter_after(name).map(|(name, session)| {
+            (session.to_record(name), session.responses.iter().map(|cached| cached.to_record()))
         })
     }
 
@@ -377,9 +378,10 @@ impl SessionTable {
             owner: record.owner.map(Arc::from),
             nonce: record.nonce,
             has_keys: false,
-            responses: Tree::default(),
+            indexed_at: record.active_index,
+            responses: ResponseRing::default(),
         };
-        self.hash_sum = self.hash_sum.wrapping_add(session_hash(record));
+        self.expiry_checked_for = None;
         if let Some(deadline) = session.deadline() {
             self.by_deadline.insert(deadline, name.clone());
         }
@@ -387,10 +389,11 @@ impl SessionTable {
         self.by_name.insert(name, session);
     }
 
-    /// Adds a cached response to a restored session.
-    pub(crate) fn restore_response(&mut self, name: &[u8], record: &ResponseRecord<'_>) {
-        let cached = CachedResponse { id: record.id, response: record.response.into() };
-        self.insert_response(name, record.seq, cached);
+    /// Adds a response to the named session, which must exist and have none for that number yet.
+    #[inline(always)]
+    pub(crate) fn insert_response(&mut self, name: &[u8], record: &ResponseRecord<'_>) {
+        let session = self.by_name.get_mut(name).expect("the caller found or created the session");
+        session.responses.insert(name, record, &mut self.response_totals);
     }
 
     /// Whether the sessions' activity times never decrease with the log index.
@@ -454,62 +457,29 @@ impl SessionTable {
         });
     }
 
-    /// Adds a response to the named session, which must exist and must not have one for `seq` yet.
-    fn insert_response(&mut self, name: &[u8], seq: u64, cached: CachedResponse) {
-        let session = self.by_name.get_mut(name).expect("the caller found or created the session");
-        self.hash_sum = self.hash_sum.wrapping_add(response_hash(name, &cached.to_record(seq)));
-        self.cached_response_bytes += cached.charged_bytes();
-        session.responses.insert(seq, cached);
+    /// Drops the cached responses of an existing session below `lowest_seq`.
+    fn advance_window(&mut self, name: &[u8], lowest_seq: u64) {
+        let session = self.by_name.get_mut(name).expect("the session was just looked up");
+        session.lowest_seq = lowest_seq;
+        let dropped_count = session.responses.drop_below(lowest_seq, &mut self.response_totals);
+        self.removal_steps += dropped_count / ACKNOWLEDGED_PER_STEP;
     }
 
-    /// Marks an existing session as active, and drops its cached responses below `lowest_seq`.
-    fn touch(&mut self, name: &[u8], lowest_seq: u64, now: EntryStamp) {
+    /// Changes an existing session, and moves it to its new place in the indexes.
+    fn reindex(&mut self, name: &[u8], change: impl FnOnce(&mut Session)) {
         let session = self.by_name.get_mut(name).expect("the session was just looked up");
-        self.hash_sum = self.hash_sum.wrapping_sub(session_hash(&session.to_record(name)));
-        let mut dropped_count: usize = 0;
-        while let Some((&seq, cached)) = session.responses.first()
-            && seq < lowest_seq
-        {
-            self.hash_sum = self.hash_sum.wrapping_sub(response_hash(name, &cached.to_record(seq)));
-            self.cached_response_bytes -= cached.charged_bytes();
-            session.responses.remove(&seq);
-            dropped_count += 1;
+        let key =
+            self.activity.remove(session.has_keys, session.indexed_at).expect(INDEXES_IN_SYNC);
+        if let Some(deadline) = session.deadline() {
+            self.by_deadline.remove_existing(&deadline);
         }
-        // Normally each new response replaces one old response, which isn't counted.
-        self.removed_count += dropped_count.saturating_sub(1);
-        let (old_active_index, old_deadline) = (session.active_index, session.deadline());
-        session.lowest_seq = lowest_seq;
-        // A closed session has nothing to protect, and any user may take its name.
-        session.owner.take_if(|_| lowest_seq == CLOSED_SEQ);
-        session.active_index = now.id.index;
-        session.active_at = now.time;
-        self.hash_sum = self.hash_sum.wrapping_add(session_hash(&session.to_record(name)));
-        let (deadline, has_keys) = (session.deadline(), session.has_keys);
-        let key = self.activity.remove(has_keys, old_active_index).expect(INDEXES_IN_SYNC);
-        if let (Some(previous_deadline), Some(deadline)) = (old_deadline, deadline) {
-            self.by_deadline.remove(&previous_deadline);
+        change(session);
+        session.indexed_at = session.active_index;
+        if let Some(deadline) = session.deadline() {
             self.by_deadline.insert(deadline, key.clone());
         }
-        self.activity.insert(has_keys, &session.to_record(name), key);
-    }
-
-    /// Sets the timeout of an existing session.
-    fn set_timeout(&mut self, name: &[u8], timeout: Option<Duration>) {
-        let session = self.by_name.get_mut(name).expect("the session was just looked up");
-        if session.timeout == timeout {
-            return;
-        }
-        self.hash_sum = self.hash_sum.wrapping_sub(session_hash(&session.to_record(name)));
-        let old_deadline = session.deadline();
-        session.timeout = timeout;
-        self.hash_sum = self.hash_sum.wrapping_add(session_hash(&session.to_record(name)));
-        let deadline = session.deadline();
-        if let Some(old_deadline) = old_deadline {
-            self.by_deadline.remove(&old_deadline);
-        }
-        if let Some(deadline) = deadline {
-            self.by_deadline.insert(deadline, Key::new(name));
-        }
+        self.activity.insert(session.has_keys, &session.to_record(name), key);
+        self.expiry_checked_for = None;
     }
 
     /// Removes a session, and raises the eviction watermark so that the session can't be reopened.
@@ -520,13 +490,9 @@ impl SessionTable {
 
     fn remove(&mut self, name: &[u8]) -> Option<Session> {
         let session = self.by_name.remove(name)?;
-        self.hash_sum = self.hash_sum.wrapping_sub(session_hash(&session.to_record(name)));
-        for (&seq, cached) in session.responses.iter() {
-            self.hash_sum = self.hash_sum.wrapping_sub(response_hash(name, &cached.to_record(seq)));
-            self.cached_response_bytes -= cached.charged_bytes();
-        }
-        self.removed_count += 1 + session.responses.len();
-        self.activity.remove(session.has_keys, session.active_index);
+        session.responses.iter().for_each(|cached| self.response_totals.subtract(cached));
+        self.removal_steps += 1 + session.responses.len();
+        self.activity.remove(session.has_keys, session.indexed_at);
         if let Some(deadline) = session.deadline() {
             self.by_deadline.remove(&deadline);
         }
@@ -539,6 +505,10 @@ impl SessionTable {
 }
 
 impl Session {
+    const fn mark_active(&mut self, now: EntryStamp) {
+        (self.active_index, self.active_at) = (now.id.index, now.time);
+    }
+
     fn to_record<'a>(&'a self, name: &'a [u8]) -> SessionRecord<'a> {
         SessionRecord {
             opened_at: self.opened_at,
@@ -554,7 +524,7 @@ impl Session {
 
     /// The session's key in `by_deadline`, if it has a per-session timeout.
     fn deadline(&self) -> Option<SessionDeadline> {
-        self.timeout.map(|timeout| (self.active_at + timeout, self.active_index))
+        self.timeout.map(|timeout| (self.active_at + timeout, self.indexed_at))
     }
 
     fn state(&self) -> SessionState {
@@ -565,15 +535,5 @@ impl Session {
             answers: self.responses.len() as u32,
             timeout: self.timeout,
         }
-    }
-}
-
-impl CachedResponse {
-    fn to_record(&self, seq: u64) -> ResponseRecord<'_> {
-        ResponseRecord { seq, id: self.id, response: &self.response }
-    }
-
-    fn charged_bytes(&self) -> u64 {
-        self.response.len() as u64 + CACHED_RESPONSE_OVERHEAD
     }
 }

@@ -304,7 +304,7 @@ impl<M: RawMachine> ImageLoader<M> {
         ensure_field(response.id.term <= applied.term, "term", response.id.term.0)?;
         // Responses must be sorted by sequence number.
         self.valid_seqs.start = response.seq + 1;
-        self.state.common.sessions.restore_response(&self.session_name, response);
+        self.state.common.sessions.insert_response(&self.session_name, response);
         self.counts.response_count += 1;
         Ok(())
     }

@@ -3,6 +3,7 @@
 //! Ownership is checked at apply time rather than by the leader: when a command arrives, another
 //! user's command that opens a session with the same name may be in the log but not yet applied.
 
+use raft_model::names::parse_name;
 use raft_model::{ByteReader, DecodeError, EntryKind, EntryRef, PutBytes};
 
 use super::change::read_name;
@@ -44,7 +45,18 @@ impl<'a> UserCommand<'a> {
     }
 
     /// Decodes an entry's payload, leaving the inner command encoded.
+    #[inline]
     pub fn decode(payload: &'a [u8]) -> Result<UserCommand<'a>, DecodeError> {
+        if let Some((flag @ (0 | 1), user, command)) = split_fields(payload)
+            && let Some(user) = parse_name(user)
+        {
+            return Ok(UserCommand { opens_shared: flag == 1, user, command });
+        }
+        UserCommand::decode_with_errors(payload)
+    }
+
+    #[cold]
+    fn decode_with_errors(payload: &'a [u8]) -> Result<UserCommand<'a>, DecodeError> {
         let mut reader = ByteReader::new(payload);
         let opens_shared = reader.bool("opens a shared session")?;
         let user = read_name(&mut reader)?;
@@ -57,12 +69,39 @@ impl<'a> UserCommand<'a> {
     }
 }
 
+/// Splits a [`UserCommand`] without validating its fields.
+#[inline(always)]
+fn split_fields(payload: &[u8]) -> Option<(u8, &[u8], &[u8])> {
+    let [flag, user_len, rest @ ..] = payload else { return None };
+    let (user, command) = rest.split_at_checked(usize::from(*user_len))?;
+    Some((*flag, user, command))
+}
+
 /// The encoded command of an entry, if it has one.
 #[inline(always)]
 pub fn extract_command(entry: EntryRef<'_>) -> Option<&[u8]> {
     match entry.kind() {
         EntryKind::COMMAND => Some(entry.payload()),
-        EntryKind::USER_COMMAND => Some(UserCommand::decode(entry.payload()).ok()?.command),
+        EntryKind::USER_COMMAND => split_fields(entry.payload()).map(|(_, _, command)| command),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn shortcut_agrees_with_the_full_decoder(
+            flag in 0..3_u8,
+            length in 0..4_u8,
+            rest in prop::collection::vec(prop::sample::select(&b"az09_-A/\0\xc3"[..]), 0..5),
+        ) {
+            let payload = [vec![flag, length], rest].concat();
+            prop_assert_eq!(UserCommand::decode(&payload), UserCommand::decode_with_errors(&payload));
+        }
     }
 }

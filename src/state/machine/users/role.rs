@@ -6,6 +6,7 @@ use raft_model::{ByteReader, DecodeError, PutBytes};
 
 use super::range::KeyRange;
 use crate::machine::fields::read_bounded_u8;
+use crate::machine::key::are_equal;
 
 /// The maximum length of a key prefix in a role, in bytes.
 pub const MAX_PREFIX_BYTES: u8 = u8::MAX;
@@ -138,8 +139,11 @@ impl Role {
 
     /// Whether the role grants `right` on `key`.
     #[must_use]
+    #[inline]
     pub fn permits_key(&self, right: AccessRight, key: &[u8]) -> bool {
-        self.is_admin || self.prefixes(right).any(|prefix| key.starts_with(prefix))
+        let matches =
+            |prefix: &[u8]| key.get(..prefix.len()).is_some_and(|start| are_equal(start, prefix));
+        self.is_admin || self.prefixes(right).any(matches)
     }
 
     /// If the role grants `right` on `key`, returns a range that contains `key` and is permitted in

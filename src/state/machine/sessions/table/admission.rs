@@ -1,11 +1,10 @@
 //! Admits the commands of a session: detects retries, and caches responses for them.
 
-use super::{
-    Admission, CLOSED_SEQ, CachedResponse, EntryStamp, OpenMode, SessionLookup, SessionTable,
-};
+use super::{Admission, CLOSED_SEQ, EntryStamp, OpenMode, SessionTable};
 use crate::machine::command::SessionHeader;
 use crate::machine::sessions::SESSION_WINDOW;
 use crate::machine::sessions::rejection::CommandRejection;
+use crate::machine::snapshot::ResponseRecord;
 
 impl SessionTable {
     /// Decides whether to execute the command with this header. A rejection changes nothing.
@@ -14,24 +13,17 @@ impl SessionTable {
         header: &SessionHeader<'_>,
         owner: Option<&str>,
         now: EntryStamp,
-    ) -> Result<Admission, CommandRejection> {
-        // Sequence number 1 implicitly opens the session.
-        let mode = if header.number == 1 { OpenMode::IfFree } else { OpenMode::Never };
-        match self.look_up(header.id, mode, now)? {
-            SessionLookup::New => {
-                self.create(header.id, 1, None, None, owner, now);
-                Ok(Admission::FirstAttempt)
-            }
-            SessionLookup::Existing => self.admit_existing(header, now),
-        }
-    }
-
-    fn admit_existing(
-        &mut self,
-        header: &SessionHeader<'_>,
-        now: EntryStamp,
-    ) -> Result<Admission, CommandRejection> {
-        let session = self.by_name.get(header.id.name).expect("the session was just looked up");
+    ) -> Result<Admission<'_>, CommandRejection> {
+        let name = header.id.name;
+        let existing = self.by_name.get_mut(name);
+        let Some(session) = existing.filter(|session| session.opened_at == header.id.opened_at)
+        else {
+            // Sequence number 1 implicitly opens the session.
+            let mode = if header.number == 1 { OpenMode::IfFree } else { OpenMode::Never };
+            self.look_up(header.id, mode, now)?;
+            self.create(header.id, 1, None, None, owner, now);
+            return Ok(Admission::FirstAttempt);
+        };
         if session.lowest_seq == CLOSED_SEQ {
             return Err(CommandRejection::SessionForgotten);
         }
@@ -42,12 +34,27 @@ impl SessionTable {
         if header.number - lowest_seq >= SESSION_WINDOW {
             return Err(CommandRejection::AboveWindow { lowest: lowest_seq });
         }
-        let cached = session.responses.get(&header.number).cloned();
-        self.touch(header.id.name, lowest_seq, now);
-        Ok(match cached {
-            Some(CachedResponse { id, response }) => Admission::Retry { id, response },
-            None => Admission::FirstAttempt,
-        })
+        let is_retry = session.responses.get(header.number).is_some();
+        let has_window_moved = lowest_seq > session.lowest_seq;
+        if session.active_index.next() == now.id.index && session.active_at == now.time {
+            session.mark_active(now);
+        } else {
+            self.reindex(name, |session| session.mark_active(now));
+        }
+        if has_window_moved {
+            self.advance_window(name, lowest_seq);
+        }
+        if !is_retry {
+            return Ok(Admission::FirstAttempt);
+        }
+        let cached = self.cached_response(header).expect("the number is within the window");
+        Ok(Admission::Retry(cached))
+    }
+
+    /// The response to an earlier attempt of the command with this header.
+    pub(crate) fn cached_response(&self, header: &SessionHeader<'_>) -> Option<ResponseRecord<'_>> {
+        let session = self.by_name.get(header.id.name)?;
+        session.responses.get(header.number).filter(|_| session.opened_at == header.id.opened_at)
     }
 
     /// Caches the response to a command that was just executed. If the cache then exceeds
@@ -59,25 +66,25 @@ impl SessionTable {
         response: &[u8],
         max_bytes: u64,
     ) {
-        let cached = CachedResponse { id: now.id, response: response.into() };
-        self.insert_response(header.id.name, header.number, cached);
-        if self.cached_response_bytes > max_bytes {
-            self.evict_responses(header, self.cached_response_bytes - max_bytes, now);
+        let record = ResponseRecord { seq: header.number, id: now.id, response };
+        self.insert_response(header.id.name, &record);
+        if self.cached_response_bytes() > max_bytes {
+            self.evict_responses(header, self.cached_response_bytes() - max_bytes);
         }
     }
 
     /// Evicts the session's responses below the sequence number of `header`, lowest first, until
     /// `excess_bytes` are freed or none remain.
-    fn evict_responses(&mut self, header: &SessionHeader<'_>, excess_bytes: u64, now: EntryStamp) {
+    fn evict_responses(&mut self, header: &SessionHeader<'_>, excess_bytes: u64) {
         let session = self.by_name.get(header.id.name).expect("the session just cached a response");
         let (mut lowest_seq, mut freed_bytes) = (session.lowest_seq, 0);
-        for (&seq, cached) in session.responses.iter() {
-            if seq >= header.number || freed_bytes >= excess_bytes {
+        for cached in session.responses.iter() {
+            if cached.seq >= header.number || freed_bytes >= excess_bytes {
                 break;
             }
             freed_bytes += cached.charged_bytes();
-            lowest_seq = seq + 1;
+            lowest_seq = cached.seq + 1;
         }
-        self.touch(header.id.name, lowest_seq, now);
+        self.advance_window(header.id.name, lowest_seq);
     }
 }

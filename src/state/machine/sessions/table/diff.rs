@@ -2,8 +2,9 @@
 //! stores only the sessions and responses that changed.
 
 use super::SessionTable;
+use super::responses::ResponseRing;
 use crate::machine::snapshot::{ResponseRecord, SessionRecord};
-use crate::machine::tree::{Tree, ValueDiff};
+use crate::machine::tree::ValueDiff;
 
 /// The new state of a session, or of its cached response for a sequence number. `None` means that
 /// it was removed.
@@ -19,8 +20,9 @@ impl SessionTable {
         earlier: &SessionTable,
         mut visit: impl FnMut(&[u8], SessionChange<'_>),
     ) {
-        let no_responses = Tree::default();
-        for (name, ValueDiff { old, new }) in self.by_name.diff_candidates(&earlier.by_name) {
+        let no_responses = ResponseRing::default();
+        let (sessions, earlier) = (self.by_name.to_tree(), earlier.by_name.to_tree());
+        for (name, ValueDiff { old, new }) in sessions.diff_candidates(&earlier) {
             let name = name.as_bytes();
             let record = new.map(|session| session.to_record(name));
             if record != old.map(|session| session.to_record(name)) {
@@ -29,10 +31,15 @@ impl SessionTable {
 
             let old_responses = old.map_or(&no_responses, |session| &session.responses);
             let new_responses = new.map_or(&no_responses, |session| &session.responses);
-            for (&seq, ValueDiff { old, new }) in new_responses.diff_candidates(old_responses) {
-                let record = new.map(|response| response.to_record(seq));
-                if record != old.map(|response| response.to_record(seq)) {
-                    visit(name, SessionChange::Response(seq, record));
+            if new_responses.is_shared_with(old_responses) {
+                continue;
+            }
+            for dropped in old_responses.iter().filter(|old| new_responses.get(old.seq).is_none()) {
+                visit(name, SessionChange::Response(dropped.seq, None));
+            }
+            for record in new_responses.iter().map(|new| new.to_record()) {
+                if old_responses.get(record.seq) != Some(record) {
+                    visit(name, SessionChange::Response(record.seq, Some(record)));
                 }
             }
         }
