@@ -164,12 +164,16 @@ impl Batch {
         Some(Batch { buffer: self.buffer.clone(), metadata: self.metadata.clone(), range })
     }
 
+    /// Whether this is only a part of the batch that was built or parsed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_slice(&self) -> bool {
+        self.len() < self.metadata.len()
+    }
+
     /// Copies the entries into a new buffer of exactly their size.
     pub fn deep_copy(&self) -> Batch {
         let buffer = Bytes::copy_from_slice(self.as_bytes());
-        if self.len() == self.metadata.len() {
-            return Batch { buffer, metadata: self.metadata.clone(), range: self.range.clone() };
-        }
         let start = self.start_offset(self.range.start) as u32;
         let metadata = self
             .metadata()

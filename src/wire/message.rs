@@ -258,10 +258,6 @@ fn read_peer_matches(reader: &mut ByteReader<'_>) -> Result<Vec<PeerMatch>, Deco
     Ok(peer_matches)
 }
 
-/// Batches smaller than this are copied out of the receive buffer. Entries are long-lived, and
-/// would otherwise pin a buffer of up to 256 KiB while using less than half of it.
-const MIN_ZERO_COPY_BYTES: usize = 128 << 10;
-
 fn read_append(
     frame: &Frame,
     term: Term,
@@ -274,10 +270,9 @@ fn read_append(
         return Ok(AppendEntries { prev, commit, batch: None });
     }
     let start = reader.offset();
-    let mut entries = frame.take_remaining(reader);
-    if entries.len() < MIN_ZERO_COPY_BYTES {
-        entries = Bytes::copy_from_slice(&entries);
-    }
+    // The entries may stay cached for days, and must not keep the receive buffer alive. That also
+    // lets the next read reuse the buffer.
+    let entries = Bytes::copy_from_slice(&frame.take_remaining(reader));
     let batch = frame.map_entries_error(start, Batch::parse(entries))?;
     let first = batch.first();
     if first.index != prev.index.next() || first.term < prev.term {

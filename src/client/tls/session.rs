@@ -15,8 +15,8 @@ use rustls::{Connection, ServerConfig, ServerConnection};
 use super::certificate::Certificate;
 use super::error::TlsError;
 
-/// The maximum size of one socket read, which is roughly one full-size TLS record.
-const READ_BUFFER_BYTES: usize = 16 << 10;
+/// The maximum size of one socket read, which is roughly four full-size TLS records.
+const READ_BUFFER_BYTES: usize = 64 << 10;
 
 /// The maximum number of encrypted bytes buffered for the socket. It is low, because an urgent
 /// frame can't overtake them.
@@ -36,7 +36,7 @@ thread_local! {
 /// may be blocking or non-blocking.
 ///
 /// Whatever the peer sends, a session buffers at most one record, one handshake message and another
-/// 16 KiB. It holds back no data for a later read unless `buf` was too small: [`TlsSession::read`]
+/// 64 KiB. It holds back no data for a later read unless `buf` was too small: [`TlsSession::read`]
 /// reads until the socket is drained.
 pub struct TlsSession {
     tls: Connection,

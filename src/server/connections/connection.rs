@@ -251,7 +251,7 @@ impl<S: Read + Write> Connection<S> {
             return Ok(WriteProgress { bytes: 0, has_more: false });
         }
         loop {
-            match self.transport.write(&mut self.stream, &slices[..slice_count]) {
+            match self.transport.write(&mut self.stream, &mut slices[..slice_count]) {
                 Ok((bytes, is_writable)) => {
                     self.send_queue.advance(bytes);
                     self.traffic.bytes_out += bytes as u64;

@@ -5,6 +5,10 @@ use std::io::{self, IoSlice, Read, Write};
 use raft_client::tls::{Credentials, DecryptingReader, FIRST_BYTE, TlsSession};
 use raft_wire::{FillResult, FillStopReason, FrameReader, PolledStream};
 
+/// The most that one write encrypts. A follower syncs what has arrived, so sending a batch over
+/// several iterations would cost it several syncs.
+const MAX_TLS_WRITE_BYTES: usize = 512 << 10;
+
 /// Whether a connection uses TLS.
 #[derive(Debug)]
 pub(crate) enum Transport {
@@ -85,22 +89,44 @@ impl Transport {
     pub(crate) fn write(
         &mut self,
         stream: &mut impl Write,
-        slices: &[IoSlice<'_>],
+        mut slices: &mut [IoSlice<'_>],
     ) -> io::Result<(usize, bool)> {
-        match self {
-            Transport::Tls(session) => {
-                let bytes = session.write(stream, slices)?;
-                Ok((bytes, !session.wants_write()))
-            }
-            _ => {
-                // `send` is cheaper than `writev`, which goes through the kernel's file layer.
-                let bytes = match slices {
-                    [only] => stream.write(only)?,
-                    _ => stream.write_vectored(slices)?,
-                };
-                Ok((bytes, bytes == slices.iter().map(|slice| slice.len()).sum::<usize>()))
+        let mut stream = SocketWriter(stream);
+        let Transport::Tls(session) = self else {
+            let bytes = stream.write_vectored(slices)?;
+            return Ok((bytes, bytes == slices.iter().map(|slice| slice.len()).sum::<usize>()));
+        };
+        let mut total = 0;
+        loop {
+            let bytes = session.write(&mut stream, slices)?;
+            total += bytes;
+            IoSlice::advance_slices(&mut slices, bytes);
+            if bytes == 0
+                || slices.is_empty()
+                || session.wants_write()
+                || total >= MAX_TLS_WRITE_BYTES
+            {
+                return Ok((total, !session.wants_write()));
             }
         }
+    }
+}
+
+/// Writes a single slice with `send`, which is cheaper than `writev` because it bypasses the
+/// kernel's file layer.
+struct SocketWriter<S>(S);
+
+impl<S: Write> Write for SocketWriter<S> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes)
+    }
+
+    fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        if let [only] = slices { self.0.write(only) } else { self.0.write_vectored(slices) }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
     }
 }
 

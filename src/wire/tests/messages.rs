@@ -77,8 +77,8 @@ fn corrupted_entry_fails_its_own_checksum() {
 }
 
 #[test]
-fn small_batches_do_not_pin_the_receive_buffer() {
-    for (entry_count, is_shared) in [(1, false), (2000, false), (8000, true)] {
+fn batches_do_not_pin_the_receive_buffer() {
+    for entry_count in [1, 2000, 8000] {
         let ids: Vec<(u64, u64)> = (0..entry_count).map(|i| (6, 811 + i)).collect();
         let bytes = message_bytes(Term(7), &append_message(log_id(6, 810), &ids));
         let mut reader = fill_reader(FrameReader::after_handshake(TrafficKind::Peers), &bytes);
@@ -91,7 +91,7 @@ fn small_batches_do_not_pin_the_receive_buffer() {
             } => batch.bytes(),
             other => panic!("{other:?}"),
         });
-        assert_eq!(buffers[0].as_ptr() == buffers[1].as_ptr(), is_shared, "{entry_count} entries");
+        assert_ne!(buffers[0].as_ptr(), buffers[1].as_ptr(), "{entry_count} entries");
     }
 }
 

@@ -137,9 +137,9 @@ impl Log {
 
     /// Replaces the entries after `last_kept` with the leader's entries.
     pub(crate) fn truncate_and_append(&mut self, last_kept: Index, batch: &Batch) {
-        // Copy the entries out of the receive buffer, which also contains heartbeats and unused
-        // space. They may stay cached for days, and the cache accounts only for their own size.
-        self.cache.truncate_and_append(last_kept, batch.deep_copy());
+        // The cache accounts only for the entries' own size, not for the rest of their message.
+        let batch = if batch.is_slice() { batch.deep_copy() } else { batch.clone() };
+        self.cache.truncate_and_append(last_kept, batch);
     }
 
     /// Drops the entries up to `index` from memory.
