@@ -11,7 +11,6 @@ use raft_state::kv::{
     AccessRight, Action, Command, Comparand, Condition, Inspection, KeyRange, Lookup, Operation,
     Query, RangeQuery, Scan, State, Transaction, WatchQuery,
 };
-use raft_state::machine::command::Envelope;
 use raft_wire::RequestBody;
 
 use super::executor;
@@ -20,24 +19,24 @@ use super::executor;
 /// permission to compact.
 const COMPACTION_KEY: &[u8] = b"compact_rev_key";
 
-/// Checks that the requester may issue a command, query or watch.
-pub(super) fn check_request(
+/// Checks that the requester may issue a query or watch.
+pub(super) fn check_read(
     requester: &Requester,
     request: &RequestBody,
     state: &State,
 ) -> Result<(), AuthorizeError> {
     match request {
-        RequestBody::Write(payload) => check_command(requester, payload, state),
         RequestBody::Read { query: payload, .. } | RequestBody::Scan { query: payload, .. } => {
             check_query(requester, payload, state)
         }
         RequestBody::Watch { keys, .. } => {
             requester.check_range(AccessRight::Read, &WatchQuery::decode(keys)?.keys)
         }
-        other => unreachable!("{other:?} is not a state machine request"),
+        other => unreachable!("{other:?} is no query or watch"),
     }
 }
 
+/// Checks a command, apart from the session in its envelope.
 pub(super) fn check_command(
     requester: &Requester,
     command: &[u8],
@@ -55,11 +54,7 @@ pub(super) fn check_command(
         Some(Command::OpenSession { .. } | Command::CloseSession(_)) | None => {}
     }
     // A command without keys has passed all checks so far, but it still needs a known user.
-    requester.require_user("write")?;
-    if let Some(name) = Envelope::decode(command)?.session_name() {
-        check_session(requester, AccessRight::Write, name, state)?;
-    }
-    Ok(())
+    requester.require_user("write")
 }
 
 #[deny(clippy::wildcard_enum_match_arm)]
@@ -255,7 +250,7 @@ pub(super) fn covers_all_keys(keys: &KeyRange) -> bool {
 ///
 /// A command needs [`AccessRight::Write`] here, because any command in a session can close the
 /// session, which deletes its keys.
-fn check_session(
+pub(super) fn check_session(
     requester: &Requester,
     right: AccessRight,
     name: &[u8],

@@ -46,7 +46,7 @@ use raft_server::driver::{
     NodeLimits, RequestError, Requester, StateGrowth, StateUsage, StoreFactory,
 };
 use raft_state::kv::{
-    MAPS_LEVEL, MAX_COMMAND_BYTES, Machine, SnapshotImage, State, Store, Value,
+    AccessRight, MAPS_LEVEL, MAX_COMMAND_BYTES, Machine, SnapshotImage, State, Store, Value,
     has_executed_response, has_nested_response, required_feature_level,
 };
 use raft_state::machine::Error;
@@ -210,12 +210,24 @@ impl MachineService for StoreService {
         growth::classify(command, &self.state_machine)
     }
 
-    fn authorize(
+    fn authorize_command(
+        &self,
+        requester: &Requester,
+        command: &[u8],
+    ) -> Result<(), AuthorizeError> {
+        authorize::check_command(requester, command, &self.state_machine)
+    }
+
+    fn authorize_session(&self, requester: &Requester, name: &[u8]) -> Result<(), AuthorizeError> {
+        authorize::check_session(requester, AccessRight::Write, name, &self.state_machine)
+    }
+
+    fn authorize_read(
         &self,
         requester: &Requester,
         request: &RequestBody,
     ) -> Result<(), AuthorizeError> {
-        authorize::check_request(requester, request, &self.state_machine)
+        authorize::check_read(requester, request, &self.state_machine)
     }
 
     fn apply(

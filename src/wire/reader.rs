@@ -17,7 +17,7 @@ use super::{
 const INITIAL_READ_BYTES: usize = 4 << 10;
 
 /// The maximum read size on a client connection. It is small, since there may be many clients.
-const MAX_CLIENT_READ_BYTES: usize = 64 << 10;
+pub(super) const MAX_CLIENT_READ_BYTES: usize = 64 << 10;
 
 /// The maximum read size on a peer connection. It is large, so that one read can return several
 /// AppendEntries frames.

@@ -10,8 +10,8 @@ use super::reply::TAG_WRITE_RESULT;
 use super::request::TAG_WRITE;
 use super::{FRAME_HEADER_BYTES, FrameKind};
 
-/// Longer writes gain little from being borrowed, and are verified twice if they aren't accepted.
-const MAX_BORROWED_FRAME_BYTES: usize = 2 << 10;
+/// A longer frame has enlarged the receive buffer, and must take that memory with it.
+const MAX_BORROWED_FRAME_BYTES: usize = super::reader::MAX_CLIENT_READ_BYTES;
 
 /// The frame header, request id, tag and log id that precede a write's response.
 const REPLY_HEADER_BYTES: usize = FRAME_HEADER_BYTES + 8 + 1 + 16;

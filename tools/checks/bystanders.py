@@ -16,7 +16,7 @@ sys.path.append(str(Path(__file__).resolve().parents[2] / "examples"))
 import grpc_client
 from clusters import RaftCluster
 from processes import TIMEOUT_S, clean_environment
-from writers import EtcdWriter, Outcomes, RedisWriter, Rejected, Writer
+from writers import EtcdWriter, Outcomes, RedisWriter, Rejected, ScriptWriter, Writer
 
 from client import Client
 
@@ -75,6 +75,7 @@ def small_writers(cluster: RaftCluster) -> dict[str, Writer]:
     return {
         "native": NativeWriter(cluster),
         "redis": RedisWriter(cluster.redis_port, SMALL_BYTES),
+        "script": ScriptWriter(cluster.redis_port, 1),
         "etcd": EtcdWriter("127.0.0.1", cluster.etcd_port, SMALL_BYTES),
     }
 

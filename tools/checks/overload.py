@@ -34,6 +34,7 @@ from writers import (
     EtcdWriter,
     Outcomes,
     RedisWriter,
+    ScriptWriter,
     repeat_writes,
     run_clients,
 )
@@ -45,10 +46,15 @@ RECOVERY_S = 2
 MAX_RECOVERED_S = 0.2
 # A reason of `health` reports overload if its code contains this.
 OVERLOAD_CODE = "overload"
+LINK_ADVICE, CPU_ADVICE = "transfer-leader", "state machine"
 
 BURST_CLIENTS, BURST_BYTES, LONG_DEADLINE_S = 20, 1_000_000, 60
 MAX_BURST_COPIES = 1.1
 DEGRADED_CLIENTS, DEGRADED_BYTES, DEGRADED_MBIT = 2, 900_000, 10
+# The entry of a put of 100 bytes, and half of its reply.
+SMALL_PUT_BYTES = 184
+FAST_MBIT = 25_000
+SCRIPT_STEPS = 20_000_000
 PREFIX_KEYS, KEYS_PER_TXN, FILLERS = 1_000_000, 125, 16
 # The other errors of `raft-ctl bench` are rejections.
 BENCH_UNKNOWN_CODES = ("unknown", "cut", "unanswered")
@@ -106,7 +112,7 @@ class Trial:
 
     def report_rate(self, outcomes: Outcomes, capacity: float, has_goal: bool = True) -> None:
         share = outcomes.per_second / capacity
-        text = f"{outcomes.per_second:.1f}/s, {share:.0%} of the link's {capacity:.1f}/s; total {outcomes.acknowledged}"
+        text = f"{outcomes.per_second:.1f}/s, {share:.0%} of the capacity of {capacity:.1f}/s; total {outcomes.acknowledged}"
         self.report("acknowledged", text, share > MIN_SHARE_OF_CAPACITY if has_goal else None)
         self.report_outcomes(outcomes, has_goal)
 
@@ -149,7 +155,7 @@ class Trial:
 
     @contextmanager
     def observed(
-        self, health_after_s: float, *, is_overload: bool = False, is_degraded: bool = False
+        self, health_after_s: float, *, is_overload: bool = False, is_degraded: bool = False, advice: str = LINK_ADVICE
     ) -> Iterator[None]:
         """Surrounds a load. A degraded leader needs over 200 ms for an entry, and only has to say so or hand over."""
 
@@ -171,8 +177,7 @@ class Trial:
         reasons = health.result().get("reasons", [{"code": "error", "message": health.result()}])
         text = "; ".join(f"{reason['code']}: {reason['message']}" for reason in reasons) or "healthy"
         is_met = any(OVERLOAD_CODE in reason["code"] for reason in reasons)
-        # The links are the bottleneck in all scenarios.
-        is_met &= "transfer-leader" in text
+        is_met &= advice in text
         is_met |= is_degraded and before["id"] != after["id"]
         self.report("health", text, is_met if is_overload or is_degraded else None)
 
@@ -256,6 +261,32 @@ def bench(trial: Trial) -> None:
             trial.report("acknowledged", text, outcomes.per_second > 0 and not errors)
 
 
+def scripts(trial: Trial) -> None:
+    """Redis clients repeat a short script that computes for about 100 ms."""
+    writer = partial(ScriptWriter, trial.cluster.redis_port, SCRIPT_STEPS)
+    capacity = repeat_writes(writer, 2, warm_up_s=1, measured_s=3).per_second
+    with trial.observed((WARM_UP_S + MEASURED_S) / 2, is_overload=True, advice=CPU_ADVICE):
+        trial.report_rate(repeat_writes(writer, trial.args.clients), capacity)
+
+
+def pipelines(trial: Trial) -> None:
+    """With fast links, 200 clients each keep 4,096 small puts in flight, instead of 64 clients 32."""
+    for node in range(NODES):
+        trial.links.limit(node, FAST_MBIT)
+    usual = trial.bench_puts("--value-size", 100, "--clients", 64, "--depth", 32)
+    # It depends on the host whether the CPU or the shared disk is slower.
+    with trial.observed((WARM_UP_S + MEASURED_S) / 2, is_overload=True, advice="any faster"):
+        if usual and (outcomes := trial.bench_puts("--value-size", 100, "--clients", 200, "--depth", 4096)):
+            trial.report_rate(outcomes, usual.per_second)
+
+
+def small_puts(trial: Trial) -> None:
+    """The same load on the limited links, where the rejections take much of the bandwidth."""
+    with trial.observed((WARM_UP_S + MEASURED_S) / 2, is_overload=True):
+        if outcomes := trial.bench_puts("--value-size", 100, "--clients", 200, "--depth", 4096):
+            trial.report_rate(outcomes, capacity_per_s(trial.args.rate, SMALL_PUT_BYTES, NODES), has_goal=False)
+
+
 def degraded(trial: Trial) -> None:
     """The leader's link drops to 10 Mbit/s, and two native clients repeat a put of 900 KB."""
     trial.links.limit(trial.cluster.leader(), DEGRADED_MBIT)
@@ -292,7 +323,8 @@ def delete_prefix(trial: Trial) -> None:
 
 SCENARIOS = {
     scenario.__name__.replace("_", "-"): scenario
-    for scenario in (burst, redis, etcd, native, native_session, bench, degraded, delete_prefix)
+    for scenario in (burst, redis, etcd, native, native_session, bench)
+    + (scripts, pipelines, small_puts, degraded, delete_prefix)
 }
 
 

@@ -80,6 +80,14 @@ class RedisWriter(Writer):
         self.client = None
 
 
+class ScriptWriter(RedisWriter):
+    """Runs a script that counts to `steps`, and then writes."""
+
+    def __init__(self, port: int, steps: int) -> None:
+        super().__init__(port, 0)
+        self.request = encoded("EVAL", f"for i = 1, {steps} do end return redis.call('INCR', KEYS[1])", "1", "scripts")
+
+
 class EtcdWriter(Writer):
     def __init__(self, host: str, port: int, value_bytes: int, deadline_s: float = DEADLINE_S) -> None:
         self.connect = partial(GrpcClient, host, port, deadline_s)

@@ -10,7 +10,7 @@ use raft_model::{EntryKind, LogId, LogTime};
 use raft_server::driver::{
     AuthorizeError, ExecutionResult, ExecutorRequest, MemoryBudget, RequestError, Requester,
 };
-use raft_state::kv::{State, UserCommand};
+use raft_state::kv::{AccessRight, State, UserCommand};
 use raft_state::machine::command::InvalidCommandError;
 use raft_wire::encode_write_reply;
 
@@ -42,7 +42,10 @@ pub(super) fn execute_write(
     let requester = resolve_requester(write, state);
     if let Some(requester) = &requester
         && let Err(AuthorizeError::Denied(denial)) =
-            authorize::check_command(requester, &write.bytes, state)
+            authorize::check_command(requester, &write.bytes, state).and_then(|()| {
+                let Some(header) = session else { return Ok(()) };
+                authorize::check_session(requester, AccessRight::Write, header.id.name, state)
+            })
     {
         return Err(RequestError::Denied(denial));
     }

@@ -3,8 +3,8 @@
 //!
 //! *When* is up to the `flow` component: a write waits in its queue until the log has room.
 //! *Whether* is decided after that, against the log at that time, and also before a wait for
-//! room. A run doesn't show its commands. So a rule that needs the command has to defer a run, whose
-//! writes then come back one by one.
+//! room. A run doesn't show its commands. So a rule that needs the command is either part of
+//! `RunRules`, or defers the run, whose writes then come back one by one.
 
 use bytes::Bytes;
 use raft_consensus::RaftError;
@@ -18,11 +18,15 @@ use super::consensus::{ClientId, Waiter};
 use super::flow::{Lane, Load, WaitingWrite, WriteId};
 
 /// An upper bound on what a run adds to the memory estimate, per byte of its frames. The overhead
-/// of cached entries dominates for the shortest frames.
-const MEMORY_PER_FRAME_BYTE: u64 = 10;
+/// of cached entries, and their user's name, dominate for the shortest frames.
+const MEMORY_PER_FRAME_BYTE: u64 = 14;
 
 /// An upper bound on what naming its user adds to an entry.
 const MAX_USER_BYTES: usize = 260;
+
+/// After a write on the general path, no run can be appended until the core's outputs are processed.
+/// That happens after this many such writes.
+const MAX_SINGLE_WRITES: usize = 64;
 
 const ROOM_FOR_REJECTED_WRITES: Load = Load { bytes: 4 << 20, entries: u64::MAX };
 
@@ -30,7 +34,7 @@ const ROOM_FOR_REJECTED_WRITES: Load = Load { bytes: 4 << 20, entries: u64::MAX 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Writes<'a> {
     One(ClientId, &'a Bytes),
-    /// Any commands that pass `Replica::is_plain_command`, in frames of this total size.
+    /// Any commands that pass `RunRules`, in frames of this total size.
     Run {
         frame_bytes: u64,
     },
@@ -68,8 +72,7 @@ impl Driver {
         if !self.execution.blocks_proposals() && !self.is_changing_permissions() {
             self.admit(Writes::One(waiter.client, &command))?;
         }
-        let applied_before = self.replica.applied_index();
-        self.flow.enqueue(lane, WaitingWrite { waiter, command, applied_before })
+        self.flow.enqueue(lane, WaitingWrite::new(waiter, command, self.replica.applied_index()))
     }
 
     /// Whether the client's next write in this lane needn't wait.
@@ -111,13 +114,22 @@ impl Driver {
     pub(super) fn admit_waiting_writes(&mut self) -> bool {
         self.flow.observe_log(&mut self.consensus, &self.replica);
         let waiting_count = self.flow.waiting_write_count();
+        let mut single_count = 0;
         while self.flow.waiting_write_count() > 0
+            && single_count < MAX_SINGLE_WRITES
             && !self.is_changing_permissions()
             && let Some((lane, next)) = self.flow.next_waiting(self.open_lanes())
             && self.fits_log(&next.command)
-            && let Some(WaitingWrite { waiter, command, applied_before }) =
-                self.flow.dequeue(next.waiter.client, lane)
         {
+            let client = next.waiter.client;
+            if lane == Lane::Direct {
+                if single_count == 0 && self.append_waiting_run(client) {
+                    continue;
+                }
+                single_count += 1;
+            }
+            let WaitingWrite { waiter, command, applied_before, .. } =
+                self.flow.dequeue(client, lane).expect("the write is waiting");
             let result = match self.join_earlier_attempt(waiter, &command, Some(applied_before)) {
                 Ok(false) => self.start_write(waiter, command),
                 joined => joined.map(drop),
@@ -181,9 +193,14 @@ impl Driver {
     pub(super) fn admit(&mut self, writes: Writes<'_>) -> Result<Admission, RequestError> {
         let Driver { consensus, clients, log, replica, access, snapshots, capacity, .. } = self;
         if access.needs_authorization(replica) {
-            let Writes::One(client, command) = writes else { return Ok(Admission::Defer) };
-            let body = RequestBody::Write(command.clone());
-            access.authorize_request(consensus, clients, replica, client, &body)?;
+            match writes {
+                Writes::One(client, command) => {
+                    let body = RequestBody::Write(command.clone());
+                    access.authorize_request(consensus, clients, replica, client, &body)?;
+                }
+                Writes::Run { .. } if access.can_authorize_runs(replica) => {}
+                Writes::Run { .. } => return Ok(Admission::Defer),
+            }
         }
         let ((kind, required_level), run_memory) = match writes {
             Writes::One(_, command) => (replica.classify_command(consensus, command)?, 0),

@@ -2,20 +2,20 @@
 //!
 //! `start_write` proposes an admitted command to the Raft core. The core's decision then leads to
 //! `append_proposal` or `on_proposal_rejected`. A `Waiter` identifies the client request that awaits
-//! the result. `append_buffered_writes` is the fast path, which appends a client's pipelined writes
-//! straight from its receive buffer.
+//! the result. The fast path bypasses these steps.
 
 use bytes::Bytes;
 use raft_consensus::RaftError;
-use raft_model::{BatchBuilder, Configuration, EntryHeader, EntryKind, LogTime, Time};
+use raft_model::{Configuration, EntryHeader, EntryKind, LogTime, Time};
 use raft_state::machine::custom::split_term_fence;
 use raft_wire::FrameReader;
 
 use super::Driver;
+use super::access::RunAuthor;
 use super::admission::{Admission, Writes};
 use super::clients::RequestError;
 use super::consensus::{ClientId, Proposal, RaftHandle, Waiter};
-use super::flow::{Lane, Load, WriteId};
+use super::flow::{Lane, Load, RunAppender, RunRules};
 
 impl Driver {
     /// Proposes a command, or queues it for the executor thread, which turns it into an entry; see
@@ -33,66 +33,6 @@ impl Driver {
             }
             Admission::Defer => unreachable!("only a run is deferred"),
         }
-    }
-
-    /// Takes up to `max_count` writes from the front of `reader`, and returns their number. The
-    /// effect is the same as that of one [`DriverInput::Request`](super::DriverInput) for each.
-    /// This only ever accepts: a write that needs a decision of its own stays in the buffer.
-    pub fn append_buffered_writes(
-        &mut self,
-        now: Time,
-        client: ClientId,
-        reader: &mut FrameReader,
-        max_count: usize,
-    ) -> usize {
-        self.consensus.advance_clock(now);
-        let run = Writes::Run { frame_bytes: reader.pending_bytes() as u64 };
-        if reader.peek_short_write().is_none_or(|command| self.replica.needs_execution(command))
-            || !self.consensus.is_leader()
-            || !self.is_turn_of(client, Lane::Direct)
-            || !matches!(self.admit(run), Ok(Admission::Append(_)))
-        {
-            return 0;
-        }
-        let Driver { consensus, clients, log, replica, access, flow, .. } = self;
-        let (now, limits) = (consensus.now(), *consensus.limits());
-        let feature_level = replica.common_state().feature_level();
-        let max_count = max_count.min(clients.request_allowance(client));
-        let Some(mut appender) = consensus.command_appender() else { return 0 };
-        let (room, mut run) = (flow.room(), Load::default());
-        reader.consume_writes(|write| {
-            if run.entries == max_count as u64
-                || !run.is_below(room)
-                || !replica.is_plain_command(write.command, &limits, feature_level)
-            {
-                return false;
-            }
-            let write_id = WriteId::of(None, write.command);
-            if write_id.is_some_and(|id| flow.find_earlier_attempt(replica, id).is_some()) {
-                return false;
-            }
-            let bytes = BatchBuilder::entry_bytes(write.command) as u64;
-            let Some(header) = appender.append(bytes) else { return false };
-            if run.entries == 0 {
-                access.append(header, write.command);
-                log.append(now, header, None, write.command);
-            } else {
-                log.append_to_run(header, write.command);
-            }
-            replica.register_waiter(
-                header.id,
-                Waiter::new(client, write.id, write.timeout_ms, now, &limits),
-            );
-            flow.on_write_appended(replica, write_id, header.id.index);
-            run.add_entry(bytes);
-            true
-        });
-        if run.entries > 0 {
-            flow.on_run_appended(consensus, run);
-        }
-        let count = run.entries as usize;
-        clients.record_requests(client, count);
-        count
     }
 
     fn propose_write(
@@ -166,6 +106,63 @@ impl Driver {
             self.replica.abandon_checkpoint(self.consensus.now());
             self.members.schedule_reconcile_later(self.consensus.now());
         }
+    }
+}
+
+/// The fast path; see `flow/runs.rs`.
+impl Driver {
+    /// Takes up to `max_count` writes from the front of `reader`, and returns their number. The
+    /// effect is the same as that of one [`DriverInput::Request`](super::DriverInput) for each.
+    pub fn append_buffered_writes(
+        &mut self,
+        now: Time,
+        client: ClientId,
+        reader: &mut FrameReader,
+        max_count: usize,
+    ) -> usize {
+        self.consensus.advance_clock(now);
+        if reader.peek_short_write().is_none_or(|command| self.replica.needs_execution(command)) {
+            return 0;
+        }
+        let Some(rules) = self.admit_run(client, reader.pending_bytes() as u64) else { return 0 };
+        let max_count = max_count.min(self.clients.request_allowance(client));
+        let count = if self.is_turn_of(client, Lane::Direct) {
+            let max_size = Load { bytes: u64::MAX, entries: max_count as u64 };
+            let Some(run) = self.start_run(rules, max_size) else { return 0 };
+            let size = run.append_buffered(reader);
+            self.flow.on_run_appended(&self.consensus, size, self.consensus.now());
+            size.entries as usize
+        } else {
+            self.flow.enqueue_run(&self.replica, rules, reader, max_count)
+        };
+        self.clients.record_requests(client, count);
+        count
+    }
+
+    /// Appends the waiting writes that make up a client's turn. Returns whether there were any.
+    pub(super) fn append_waiting_run(&mut self, client: ClientId) -> bool {
+        let Some((max_size, received_at)) = self.flow.next_run(client) else { return false };
+        let Some(rules) = self.admit_run(client, max_size.bytes) else { return false };
+        let Some(run) = self.start_run(rules, max_size) else { return false };
+        let size = run.append_waiting();
+        self.flow.on_run_appended(&self.consensus, size, received_at);
+        size.entries > 0
+    }
+
+    fn admit_run(&mut self, client: ClientId, frame_bytes: u64) -> Option<RunRules> {
+        if !self.consensus.is_leader()
+            || !matches!(self.admit(Writes::Run { frame_bytes }), Ok(Admission::Append(_)))
+        {
+            return None;
+        }
+        let Driver { consensus, clients, replica, access, .. } = self;
+        let author = access.entry_author(clients, replica, client).map(RunAuthor::new);
+        Some(RunRules::new(consensus, replica, client, author))
+    }
+
+    fn start_run(&mut self, rules: RunRules, max_size: Load) -> Option<RunAppender<'_>> {
+        let Driver { consensus, log, replica, access, flow, .. } = self;
+        RunAppender::new(consensus, log, replica, access, flow, rules, max_size)
     }
 }
 

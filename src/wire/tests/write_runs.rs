@@ -45,7 +45,7 @@ fn encode_requests(lengths: &[Option<usize>]) -> BytesMut {
 
 #[test]
 fn only_short_writes_are_borrowed() {
-    let stream = encode_requests(&[Some(0), Some(300), None, Some(5), Some(3000), Some(5)]);
+    let stream = encode_requests(&[Some(0), Some(300), None, Some(60_000), Some(70_000), Some(5)]);
     let (frames, error, borrowed_count) = read_requests(&stream, 100, 9);
     assert_eq!((frames.len(), error, borrowed_count), (6, None, 4));
 }

@@ -13,9 +13,9 @@ use raft_state::kv::{
 use raft_state::machine::command::Envelope;
 use raft_wire::{
     CaptureReader, ConnectionKind, DecodedFrame, FRAME_HEADER_BYTES, FillStopReason, Frame,
-    FrameKind, FrameReader, Hello, HelloReply, ReplyBody, RequestBody, SummaryValue, TrafficKind,
-    WireError, encode_bootstrap, encode_checkpoint_report, encode_goodbye, encode_leader_hint,
-    encode_message,
+    FrameKind, FrameReader, Hello, HelloReply, ReplyBody, Request, RequestBody, SummaryValue,
+    TrafficKind, WireError, encode_bootstrap, encode_checkpoint_report, encode_goodbye,
+    encode_leader_hint, encode_message,
 };
 
 use super::{assert_printable, checksums};
@@ -56,12 +56,42 @@ pub fn wire(input: &[u8]) {
     );
     assert_eq!(parsed, chunked, "the result depends on chunk boundaries");
     parsed.check(mode, &stream);
+    let frames = &stream[parsed.handshake.as_ref().map_or(0, |_| checksums::u32_at(&stream, 8))..];
+    assert_eq!(
+        read_requests(frames, max_chunk_len * 16, true),
+        read_requests(frames, usize::MAX, false),
+        "the fast path reads other requests"
+    );
     let chunked_capture = parse_capture(io::BufReader::with_capacity(max_chunk_len, &stream[..]));
     assert_eq!(
         parse_capture(&stream[..]),
         chunked_capture,
         "the parsed capture depends on chunk boundaries"
     );
+}
+
+/// Reads a client's frames up to the first error, with or without the parser for runs of writes.
+fn read_requests(
+    mut stream: &[u8],
+    read_bytes: usize,
+    uses_runs: bool,
+) -> (Vec<DecodedFrame>, Option<WireError>) {
+    let mut reader = FrameReader::after_handshake(TrafficKind::Requests);
+    let mut frames = Vec::new();
+    loop {
+        reader.consume_writes(|write| {
+            let body = RequestBody::Write(Bytes::copy_from_slice(write.command));
+            let request = Request { id: write.id, timeout_ms: write.timeout_ms, body };
+            frames.extend(uses_runs.then_some(DecodedFrame::Request(request)));
+            uses_runs
+        });
+        match reader.next_frame().and_then(|frame| frame.map(|frame| frame.decode()).transpose()) {
+            Ok(Some(frame)) => frames.push(frame),
+            Ok(None) if stream.is_empty() => return (frames, None),
+            Ok(None) => _ = reader.fill(&mut stream, read_bytes).expect("a slice can be read"),
+            Err(error) => return (frames, Some(error)),
+        }
+    }
 }
 
 /// Reads a stream as `raft-ctl log wire` does. Returns the offsets of its messages, and the error

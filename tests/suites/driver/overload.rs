@@ -380,3 +380,17 @@ fn write_that_would_be_rejected_does_not_wait() {
     cluster.step();
     assert_eq!(requests.map(|id| cluster.outcome(id).unwrap()), ["unsupported", "too_large"]);
 }
+
+#[test]
+fn rejections_of_a_long_pipeline_are_short() {
+    let (mut cluster, leader) = start_cluster();
+    stall_followers(&mut cluster, leader);
+    cluster.send_as(OTHER, leader, 0, put("large", 300_000));
+    let ids = [(); 100].map(|()| cluster.send(leader, 500, put("k", 1)));
+    assert_eq!(ids.map(|id| cluster.wait_for_outcome(id)), ["busy"; 100]);
+    let [first, last] = [ids[0], ids[99]].map(|id| match cluster.wait_for_reply(id) {
+        ReplyBody::Refused { text, .. } => text,
+        other => panic!("{other:?}"),
+    });
+    assert!(first.contains("nothing was written") && last == "overloaded", "{first}, {last}");
+}

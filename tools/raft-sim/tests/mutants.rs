@@ -25,9 +25,19 @@ fn workspace_root() -> PathBuf {
 
 /// The id prefix and the number of entries for each category in the catalogue of failures that
 /// mutants must cover: consensus, `AutoJoin`, identity, storage, the dispatcher, the Redis proxy,
-/// etcd watches, the archive, and overload.
-const CATEGORIES: &[(char, u32)] =
-    &[('C', 73), ('J', 6), ('I', 9), ('S', 33), ('D', 4), ('G', 8), ('W', 5), ('A', 5), ('O', 3)];
+/// etcd watches, the archive, overload, and the fast paths.
+const CATEGORIES: &[(char, u32)] = &[
+    ('C', 73),
+    ('J', 6),
+    ('I', 9),
+    ('S', 33),
+    ('D', 4),
+    ('G', 8),
+    ('W', 5),
+    ('A', 5),
+    ('O', 3),
+    ('F', 5),
+];
 
 /// The directories with the production code that the simulator runs.
 const PRODUCT_DIRS: [&str; 2] = ["src/", "tools/raft-gate/src/"];

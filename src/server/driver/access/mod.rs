@@ -8,6 +8,7 @@
 
 mod audit;
 mod rules;
+mod run_author;
 
 use std::sync::Arc;
 
@@ -21,6 +22,7 @@ use self::audit::AuditState;
 pub(crate) use self::audit::{RejectionCounts, audit_download, audit_download_chunk, audit_read};
 pub use self::rules::authorize;
 use self::rules::authorize_intent;
+pub(crate) use self::run_author::RunAuthor;
 use super::clients::{AuthorizeError, ClientRead, Clients, Denial, RequestError, Requester};
 use super::consensus::{ClientId, HealthProblem, RaftHandle};
 use super::replica::Replica;
@@ -97,6 +99,14 @@ impl AccessControl {
         state.permissions().is_enabled()
             || self.has_unapplied_changes(state.applied().index)
             || replica.is_loading_in_place()
+    }
+
+    /// Whether a [`RunAuthor`] can stand in for `authorize_request` and `prepare_entry`.
+    pub(crate) fn can_authorize_runs(&self, replica: &Replica) -> bool {
+        let state = replica.common_state();
+        !self.has_unapplied_changes(state.applied().index)
+            && !replica.is_loading_in_place()
+            && state.feature_level() >= SESSION_OWNERS_FEATURE_LEVEL
     }
 
     /// Checks whether the client may make this request now.

@@ -30,12 +30,9 @@ pub fn authorize(
         {
             authorize_query(requester, query, machine)
         }
-        RequestBody::Write(command) => {
-            machine.authorize(requester, request)?;
-            requester.check_unowned_session(command, machine.common())
-        }
+        RequestBody::Write(command) => authorize_command(requester, command, machine),
         RequestBody::Read { .. } | RequestBody::Scan { .. } | RequestBody::Watch { .. } => {
-            machine.authorize(requester, request)
+            machine.authorize_read(requester, request)
         }
         RequestBody::Snapshots
             if requester.is_node() || requester.has_privilege(Privilege::Monitor) =>
@@ -55,6 +52,17 @@ pub fn authorize(
             authorize_intent(requester, &IntendedAction::ChangeMembers, machine)
         }
     }
+}
+
+pub(super) fn authorize_command(
+    requester: &Requester,
+    command: &[u8],
+    machine: &dyn MachineService,
+) -> Result<(), AuthorizeError> {
+    machine.authorize_command(requester, command)?;
+    let Some(name) = Envelope::decode(command)?.session_name() else { return Ok(()) };
+    machine.authorize_session(requester, name)?;
+    requester.check_unowned_session(name, machine.common())
 }
 
 /// Like [`authorize`], for an action that the client intends to perform.

@@ -32,7 +32,7 @@ use super::consensus::{ClientId, DownloadKind, DriverOutput, HealthProblem, Outb
 const LOW_DESCRIPTORS_DIVISOR: u64 = 10;
 
 /// The number of pending requests at which the node stops reading from a connection.
-const MAX_PENDING_REQUESTS: usize = 4096;
+pub(super) const MAX_PENDING_REQUESTS: usize = 4096;
 
 /// The size of unsent replies at which the node stops reading from a connection, and parks its
 /// reads.

@@ -121,6 +121,9 @@ pub enum RequestError {
     Busy,
     #[error("the leader is overloaded; nothing was written: try again later")]
     Overloaded,
+    /// The same for the rest of a long pipeline, whose rejections share the link with the entries.
+    #[error("overloaded")]
+    PipelineOverloaded,
     #[error("this node has reached its limit of {max} clients; nothing was done")]
     TooManyClients { max: u64 },
     #[error("too many concurrent admin requests")]
@@ -273,6 +276,7 @@ impl RequestError {
             Self::MembershipChange(reason) => membership_error_code(*reason),
             Self::Busy
             | Self::Overloaded
+            | Self::PipelineOverloaded
             | Self::TooManyClients { .. }
             | Self::TooManyAdminRequests
             | Self::TooManyScans

@@ -111,10 +111,12 @@ impl Requester {
     }
 
     /// Like [`Requester::check_key`], for a caller that doesn't need the error.
+    #[inline]
     pub fn permits_key(&self, right: AccessRight, key: &[u8]) -> bool {
         self.roles.iter().any(|role| role.permits_key(right, key))
     }
 
+    #[inline]
     pub fn check_key(&self, right: AccessRight, key: &[u8]) -> Result<(), AuthorizeError> {
         if self.permits_key(right, key) {
             Ok(())
@@ -177,6 +179,7 @@ impl Requester {
         Err(self.denial_error(DeniedAction::Other(action)))
     }
 
+    #[inline]
     pub fn require_user(&self, action: &str) -> Result<(), AuthorizeError> {
         match self.user {
             Some(_) => Ok(()),
@@ -227,7 +230,7 @@ impl Requester {
     /// read-only users need such sessions to run scripts through the `raft-gate` proxy.
     pub(crate) fn check_unowned_session(
         &self,
-        command: &[u8],
+        name: &[u8],
         state: &CommonState,
     ) -> Result<(), AuthorizeError> {
         let can_write = |role: &Arc<Role>| {
@@ -236,11 +239,9 @@ impl Requester {
         if !self.has_privilege(Privilege::Backup) || self.roles.iter().any(can_write) {
             return Ok(());
         }
-        let is_unowned = |name: &[u8]| {
-            is_gate_session(name)
-                || (state.session(name).is_some() && state.session_owner(name).is_none())
-        };
-        if Envelope::decode(command)?.session_name().is_some_and(is_unowned) {
+        if is_gate_session(name)
+            || (state.session(name).is_some() && state.session_owner(name).is_none())
+        {
             let action = "use a session without an owner, because the user has `backup` but no \
                           write permission";
             return Err(self.denial_error(DeniedAction::Other(action.to_owned())));

@@ -8,6 +8,7 @@
 mod overload;
 mod queue;
 mod retries;
+mod runs;
 mod window;
 
 use std::collections::BTreeMap;
@@ -22,14 +23,12 @@ use self::queue::FairQueue;
 pub(crate) use self::queue::{Lane, WaitingWrite};
 pub(crate) use self::retries::WriteId;
 use self::retries::{JoinedRetries, NumberedWrites};
+pub(crate) use self::runs::{RunAppender, RunRules};
 pub(crate) use self::window::Load;
 use self::window::{LogProgress, QUEUEING_DELAY, Window};
 use super::clients::{Clients, RequestError};
 use super::consensus::{ClientId, HealthProblem, Proposal, RaftHandle, Waiter, earliest};
 use super::replica::{LEADERSHIP_LOST, Replica, TIMED_OUT};
-
-/// The node stops reading from a client whose waiting writes take this much memory.
-const MAX_CLIENT_BYTES: usize = 8 << 20;
 
 /// The minimum time between two searches of the whole queue for expired writes. It grows with the
 /// queue, so that the searches take a small share of the time.
@@ -38,6 +37,9 @@ const EXPIRY_INTERVAL_PER_WRITE: Duration = Duration::from_nanos(400);
 
 /// How long after a write was shed the writes that follow it may still be on their way.
 const SHEDDING_PERIOD: Duration = Duration::from_secs(1);
+
+/// So many rejections in one such period have the full text.
+const EXPLAINED_REJECTIONS: usize = 16;
 
 #[derive(Debug)]
 pub(crate) struct FlowControl {
@@ -48,16 +50,17 @@ pub(crate) struct FlowControl {
     next_search_at: Time,
     /// The clients that have lost a direct write to shedding. Their next writes are shed too, so
     /// that none overtakes the retry. That ends when a client repeats a request id, or at the time.
-    shedding: BTreeMap<ClientId, Shedding>,
+    shedding: BTreeMap<ClientId, SheddingPeriod>,
     numbered_writes: NumberedWrites,
     retries: JoinedRetries,
     monitor: OverloadMonitor,
 }
 
 #[derive(Debug)]
-struct Shedding {
+struct SheddingPeriod {
     last_request_id: u64,
     until: Time,
+    shed_count: usize,
 }
 
 impl FlowControl {
@@ -156,21 +159,23 @@ impl FlowControl {
 
     /// Records the index of a write, for its retries.
     #[inline(always)]
-    pub(crate) fn on_write_appended(
-        &mut self,
-        replica: &Replica,
-        write: Option<WriteId<'_>>,
-        index: Index,
-    ) {
+    fn on_write_appended(&mut self, replica: &Replica, write: Option<WriteId<'_>>, index: Index) {
         if let Some(write) = write {
             self.numbered_writes.insert(write, index, replica.applied_index());
         }
     }
 
-    /// Records that the log ends with a run of writes that have just arrived.
-    pub(crate) fn on_run_appended(&mut self, consensus: &RaftHandle, size: Load) {
+    /// Records that the log ends with a run of writes, the first of which arrived at `received_at`.
+    pub(crate) fn on_run_appended(
+        &mut self,
+        consensus: &RaftHandle,
+        size: Load,
+        received_at: Time,
+    ) {
         let (now, last_index) = (consensus.now(), consensus.raft().last_log_id().index);
-        self.window.on_appended(now, last_index, size, now);
+        if size.entries > 0 {
+            self.window.on_appended(now, last_index, size, received_at);
+        }
     }
 
     /// Takes note of the entries that have become durable, committed or applied.
@@ -216,18 +221,14 @@ impl FlowControl {
     }
 
     pub(crate) fn can_accept_requests(&self, client: ClientId) -> bool {
-        [Lane::Direct, Lane::Executor]
-            .into_iter()
-            .all(|lane| self.queue.flow_bytes(client, lane) < MAX_CLIENT_BYTES)
+        [Lane::Direct, Lane::Executor].into_iter().all(|lane| !self.queue.is_paused(client, lane))
     }
 
     pub(crate) fn enqueue(&mut self, lane: Lane, write: WaitingWrite) -> Result<(), RequestError> {
-        let (waiter, expires_at) = (write.waiter, write.expires_at());
-        if !self.queue.push(lane, write) {
-            self.record_shed(waiter.received_at, lane, &waiter);
-            return Err(RequestError::Overloaded);
+        if !self.queue.has_room_for(lane, &write) {
+            return Err(self.shed(write.waiter.received_at, lane, &write.waiter));
         }
-        self.earliest_expiry = earliest([self.earliest_expiry, Some(expires_at)]);
+        self.earliest_expiry = earliest([self.earliest_expiry, self.queue.push(lane, [write])]);
         Ok(())
     }
 
@@ -236,20 +237,27 @@ impl FlowControl {
     pub(crate) fn check_order(&mut self, lane: Lane, waiter: &Waiter) -> Result<(), RequestError> {
         let Some(shedding) = self.shedding.get(&waiter.client) else { return Ok(()) };
         if waiter.request_id > shedding.last_request_id && waiter.received_at < shedding.until {
-            self.record_shed(waiter.received_at, lane, waiter);
-            return Err(RequestError::Overloaded);
+            return Err(self.shed(waiter.received_at, lane, waiter));
         }
         self.shedding.remove(&waiter.client);
         Ok(())
     }
 
-    fn record_shed(&mut self, now: Time, lane: Lane, waiter: &Waiter) {
+    /// Records that a write is shed, and returns its rejection.
+    fn shed(&mut self, now: Time, lane: Lane, waiter: &Waiter) -> RequestError {
         self.monitor.rejected_writes += 1;
         // Only gates send writes for the executor, and they expect no order among them.
         if lane == Lane::Direct {
-            let new = Shedding { last_request_id: 0, until: now + SHEDDING_PERIOD };
-            self.shedding.entry(waiter.client).or_insert(new).last_request_id = waiter.request_id;
+            let new =
+                SheddingPeriod { last_request_id: 0, until: now + SHEDDING_PERIOD, shed_count: 0 };
+            let period = self.shedding.entry(waiter.client).or_insert(new);
+            period.last_request_id = waiter.request_id;
+            period.shed_count += 1;
+            if period.shed_count > EXPLAINED_REJECTIONS {
+                return RequestError::PipelineOverloaded;
+            }
         }
+        RequestError::Overloaded
     }
 
     /// The write whose turn it is in these lanes.
@@ -260,6 +268,12 @@ impl FlowControl {
     /// Takes a client's first write in a lane.
     pub(crate) fn dequeue(&mut self, client: ClientId, lane: Lane) -> Option<WaitingWrite> {
         self.queue.pop(client, lane)
+    }
+
+    /// The size of the run that a client may append in its turn, and when its first write arrived.
+    /// One window's worth of such turns serves every client.
+    pub(crate) fn next_run(&self, client: ClientId) -> Option<(Load, Time)> {
+        self.queue.next_run(client, self.window.share(self.queue.flow_count()))
     }
 
     /// Drops the writes of a client that has probably left because they took too long. A client
@@ -300,28 +314,29 @@ impl FlowControl {
                 self.monitor.relax(consensus, now);
             }
         } else if self.expiry_deadline(now).is_some_and(|deadline| deadline <= now) {
-            let error = if executing_for.is_some_and(|age| age > 2 * QUEUEING_DELAY) {
-                RequestError::WriteNotExecuted
-            } else {
-                RequestError::Overloaded
-            };
-            self.shed_expired(now, clients, &error);
+            self.shed_expired(
+                now,
+                clients,
+                executing_for.is_some_and(|age| age > 2 * QUEUEING_DELAY),
+            );
         }
     }
 
-    fn shed_expired(&mut self, now: Time, clients: &mut Clients, error: &RequestError) {
+    fn shed_expired(&mut self, now: Time, clients: &mut Clients, is_executor_stuck: bool) {
         let latency = self.window.expected_latency(now);
         for (client, lane) in self.queue.flow_ids() {
             let is_expired =
-                |write: &WaitingWrite| write.expires_at() <= now + write.time_needed(latency);
+                |write: &WaitingWrite| write.expires_at <= now + write.time_needed(latency);
             for WaitingWrite { waiter, .. } in self.queue.take_from((client, lane), is_expired) {
                 if clients.is_connected(client) {
-                    self.record_shed(now, lane, &waiter);
-                    clients.reject(client, waiter.request_id, error);
+                    let error = self.shed(now, lane, &waiter);
+                    let error =
+                        if is_executor_stuck { RequestError::WriteNotExecuted } else { error };
+                    clients.reject(client, waiter.request_id, &error);
                 }
             }
         }
-        self.earliest_expiry = self.queue.writes().map(WaitingWrite::expires_at).min();
+        self.earliest_expiry = self.queue.writes().map(|write| write.expires_at).min();
         self.next_search_at =
             now + EXPIRY_INTERVAL + EXPIRY_INTERVAL_PER_WRITE * self.queue.len() as u32;
     }

@@ -12,13 +12,25 @@ use bytes::Bytes;
 use raft_model::{Index, Time};
 use raft_state::machine::command::Envelope;
 
-use crate::driver::consensus::{ClientId, Waiter};
+use super::Load;
+use crate::driver::clients::MAX_PENDING_REQUESTS;
+use crate::driver::consensus::{ClientId, Waiter, earliest};
 
 /// The limit on the memory of all waiting writes.
 const MAX_BYTES: usize = 64 << 20;
 
 /// A flow may hold this much even if other flows have used up `MAX_BYTES`.
 const RESERVED_FLOW_BYTES: usize = 16 << 10;
+
+/// The node stops reading from a client whose flow takes this much memory.
+const MAX_FLOW_BYTES: usize = 8 << 20;
+
+/// It also stops at this many writes once the queue is half full. Rejecting a small write costs a
+/// good part of applying it, so the retries of deep pipelines would use up the CPU.
+const DEEP_FLOW_WRITES: usize = 2 * MAX_RUN_WRITES;
+
+/// The most writes that enter or leave a flow together.
+const MAX_RUN_WRITES: usize = 128;
 
 /// The memory that a waiting write needs in addition to its command.
 const WRITE_OVERHEAD_BYTES: usize = 256;
@@ -40,9 +52,17 @@ pub(crate) struct WaitingWrite {
     pub(crate) command: Bytes,
     /// The applied index when the write arrived.
     pub(crate) applied_before: Index,
+    /// A little before the deadline, so that the rejection reaches a client that still waits.
+    pub(super) expires_at: Time,
 }
 
 impl WaitingWrite {
+    #[inline]
+    pub(crate) fn new(waiter: Waiter, command: Bytes, applied_before: Index) -> WaitingWrite {
+        let expires_at = waiter.received_at + waiter.deadline.since(waiter.received_at) * 15 / 16;
+        WaitingWrite { waiter, command, applied_before, expires_at }
+    }
+
     fn cost(&self) -> u64 {
         let is_free = Envelope::is_session_command(&self.command);
         self.command.len() as u64 + if is_free { 0 } else { COMMAND_COST }
@@ -58,12 +78,6 @@ impl WaitingWrite {
         let timeout = self.waiter.deadline.since(self.waiter.received_at);
         (timeout / 2).clamp(latency, 2 * latency)
     }
-
-    /// A little before the deadline, so that the rejection reaches a client that still waits.
-    pub(super) fn expires_at(&self) -> Time {
-        let Waiter { received_at, deadline, .. } = self.waiter;
-        received_at + deadline.since(received_at) * 15 / 16
-    }
 }
 
 #[derive(Debug, Default)]
@@ -72,6 +86,23 @@ struct Flow {
     bytes: usize,
     /// The tag of the first write.
     tag: u64,
+    backlog: Option<SocketBacklog>,
+}
+
+/// The node has paused a client, and hasn't caught up with its requests since.
+#[derive(Clone, Copy, Debug)]
+struct SocketBacklog {
+    since: Time,
+    read_count: u64,
+}
+
+impl SocketBacklog {
+    /// Estimates when the next write was sent, for the deepest pipeline that a client may have.
+    fn sent_at(self, now: Time) -> Time {
+        let depth = MAX_PENDING_REQUESTS as u64;
+        let share = self.read_count.saturating_sub(depth) as f64 / self.read_count.max(1) as f64;
+        self.since + now.since(self.since).mul_f64(share)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -95,29 +126,85 @@ impl FairQueue {
         !self.tags[lane as usize].is_empty()
     }
 
-    /// The memory of a client's writes in one lane.
-    pub(super) fn flow_bytes(&self, client: ClientId, lane: Lane) -> usize {
-        self.flows.get(&(client, lane)).map_or(0, |flow| flow.bytes)
+    pub(super) fn flow_count(&self) -> usize {
+        self.flows.len()
     }
 
-    /// Returns false, and drops the write, if the queue is full.
-    pub(super) fn push(&mut self, lane: Lane, write: WaitingWrite) -> bool {
-        let (client, bytes) = (write.waiter.client, write.memory_bytes());
-        if self.bytes + bytes > MAX_BYTES
-            && self.flow_bytes(client, lane) + bytes > RESERVED_FLOW_BYTES
-        {
-            return false;
+    /// Whether the client's next requests should stay in its socket.
+    pub(super) fn is_paused(&self, client: ClientId, lane: Lane) -> bool {
+        self.has_writes(lane)
+            && self.flows.get(&(client, lane)).is_some_and(|flow| {
+                flow.bytes >= MAX_FLOW_BYTES
+                    || (flow.writes.len() >= DEEP_FLOW_WRITES && self.bytes >= MAX_BYTES / 2)
+            })
+    }
+
+    /// Like `push`, for direct writes that were read together. Their time in the socket counts
+    /// against their deadlines.
+    pub(super) fn push_run(
+        &mut self,
+        mut writes: Vec<WaitingWrite>,
+        has_unread_requests: bool,
+    ) -> Option<Time> {
+        let Waiter { client, received_at: now, .. } = writes.first()?.waiter;
+        let mut backlog = self.flows.get(&(client, Lane::Direct)).and_then(|flow| flow.backlog);
+        if let Some(backlog) = &mut backlog {
+            // Pipelines that began together mustn't expire together, or their rejections would
+            // fill the link for longer than an election timeout. Each gets 1/2 to all of its time.
+            let (sent_at, share) = (backlog.sent_at(now), 64 - (client.0 % 31) as u32);
+            for write in &mut writes {
+                write.expires_at = sent_at + write.expires_at.since(now) * share / 64;
+            }
+            backlog.read_count += writes.len() as u64;
         }
-        let flow = self.flows.entry((client, lane)).or_default();
+        let earliest_expiry = self.push(Lane::Direct, writes);
+        self.flow_mut(client, Lane::Direct).backlog = if self.is_paused(client, Lane::Direct) {
+            backlog.or(Some(SocketBacklog { since: now, read_count: 0 }))
+        } else {
+            backlog.filter(|_| has_unread_requests)
+        };
+        earliest_expiry
+    }
+
+    pub(super) fn has_room_for(&self, lane: Lane, write: &WaitingWrite) -> bool {
+        let flow_bytes =
+            || self.flows.get(&(write.waiter.client, lane)).map_or(0, |flow| flow.bytes);
+        self.bytes + write.memory_bytes() <= MAX_BYTES
+            || flow_bytes() + write.memory_bytes() <= RESERVED_FLOW_BYTES
+    }
+
+    /// How many writes certainly have room, if their frames have this total size.
+    pub(super) fn run_allowance(&self, frame_bytes: usize) -> usize {
+        MAX_RUN_WRITES
+            .min(MAX_BYTES.saturating_sub(self.bytes + frame_bytes) / WRITE_OVERHEAD_BYTES)
+    }
+
+    /// Adds writes of one client, and returns the earliest time at which one expires.
+    pub(super) fn push(
+        &mut self,
+        lane: Lane,
+        writes: impl IntoIterator<Item = WaitingWrite>,
+    ) -> Option<Time> {
+        let mut writes = writes.into_iter().peekable();
+        let first = writes.peek()?;
+        let flow = self.flows.entry((first.waiter.client, lane)).or_default();
         if flow.writes.is_empty() {
-            flow.tag = self.virtual_time + write.cost();
-            self.tags[lane as usize].insert((flow.tag, client));
+            flow.tag = self.virtual_time + first.cost();
+            self.tags[lane as usize].insert((flow.tag, first.waiter.client));
         }
-        flow.writes.push_back(write);
-        flow.bytes += bytes;
-        self.bytes += bytes;
-        self.len += 1;
-        true
+        let mut earliest_expiry = None;
+        for write in writes {
+            earliest_expiry = earliest([earliest_expiry, Some(write.expires_at)]);
+            flow.bytes += write.memory_bytes();
+            self.bytes += write.memory_bytes();
+            self.len += 1;
+            flow.writes.push_back(write);
+        }
+        earliest_expiry
+    }
+
+    fn flow_mut(&mut self, client: ClientId, lane: Lane) -> &mut Flow {
+        self.flows.get_mut(&(client, lane)).expect("the client has waiting writes")
     }
 
     /// The write whose turn it is in these lanes.
@@ -133,25 +220,70 @@ impl FairQueue {
 
     /// Takes the first write of a flow.
     pub(super) fn pop(&mut self, client: ClientId, lane: Lane) -> Option<WaitingWrite> {
-        let flow_count = self.flows.len() as u64;
-        let flow = self.flows.get_mut(&(client, lane))?;
-        let write = flow.writes.pop_front()?;
-        flow.bytes -= write.memory_bytes();
-        self.bytes -= write.memory_bytes();
+        let write = self.flows.get_mut(&(client, lane))?.writes.pop_front()?;
         self.len -= 1;
+        self.record_served(client, lane, write.memory_bytes(), write.cost(), 0);
+        Some(write)
+    }
+
+    /// The client's first direct write and those that fit into `share` with it, measured by their
+    /// memory, and when the first arrived.
+    pub(super) fn next_run(&self, client: ClientId, share: Load) -> Option<(Load, Time)> {
+        let writes = &self.flows.get(&(client, Lane::Direct))?.writes;
+        let mut run = Load::default();
+        for write in writes.iter().take(MAX_RUN_WRITES) {
+            let mut longer = run;
+            longer.add_entry(write.memory_bytes() as u64);
+            if run.entries > 0 && !longer.is_below(share) {
+                break;
+            }
+            run = longer;
+        }
+        Some((run, writes.front()?.waiter.received_at))
+    }
+
+    /// Lends a client's direct writes to the caller, until `finish_turn`.
+    pub(super) fn start_turn(&mut self, client: ClientId) -> VecDeque<WaitingWrite> {
+        std::mem::take(&mut self.flow_mut(client, Lane::Direct).writes)
+    }
+
+    /// Takes the writes back, except for the first `served_count`.
+    pub(super) fn finish_turn(
+        &mut self,
+        client: ClientId,
+        mut writes: VecDeque<WaitingWrite>,
+        served_count: usize,
+    ) {
+        let first_cost = writes[0].cost();
+        let (bytes, cost) = writes.drain(..served_count).fold((0, 0), |(bytes, cost), write| {
+            (bytes + write.memory_bytes(), cost + write.cost())
+        });
+        self.flow_mut(client, Lane::Direct).writes = writes;
+        self.len -= served_count;
+        if served_count > 0 {
+            self.record_served(client, Lane::Direct, bytes, cost, cost - first_cost);
+        }
+    }
+
+    /// Accounts for writes that have left a flow. `debt` is the part of their cost that the flow's
+    /// tag didn't include, and delays its next turn.
+    fn record_served(&mut self, client: ClientId, lane: Lane, bytes: usize, cost: u64, debt: u64) {
+        let flow_count = self.flows.len() as u64;
+        let flow = self.flows.get_mut(&(client, lane)).expect("the flow was just served");
+        flow.bytes -= bytes;
+        self.bytes -= bytes;
         self.tags[lane as usize].remove(&(flow.tag, client));
         if let Some(next) = flow.writes.front() {
-            flow.tag = self.virtual_time + next.cost();
+            flow.tag = self.virtual_time + debt + next.cost();
             self.tags[lane as usize].insert((flow.tag, client));
         } else {
             self.flows.remove(&(client, lane));
         }
         // Flows that have left would make the time run ahead, and a new small write would then go
         // last. So a write of half the next one's cost always passes it.
-        let advanced = self.virtual_time + write.cost().div_ceil(flow_count);
+        let advanced = self.virtual_time + cost.div_ceil(flow_count);
         let limit = self.first(&[lane]).map_or(advanced, |(tag, _, next)| tag - next.cost() / 2);
         self.virtual_time = advanced.min(limit).max(self.virtual_time);
-        Some(write)
     }
 
     /// Takes the first write of a flow for which `is_unwanted` holds, and all writes behind it.
@@ -191,9 +323,7 @@ mod tests {
         let (client, at) = (ClientId(client), Time::ZERO);
         let waiter = Waiter { client, request_id: 1, received_at: at, deadline: at };
         let command = vec![1; bytes].into();
-        assert!(
-            queue.push(Lane::Direct, WaitingWrite { waiter, command, applied_before: Index(0) })
-        );
+        queue.push(Lane::Direct, [WaitingWrite::new(waiter, command, Index(0))]);
     }
 
     /// The client and the size of the next write.
@@ -210,6 +340,34 @@ mod tests {
             push(&mut queue, 1000, 100);
             assert_eq!([pop(&mut queue).0, pop(&mut queue).0], [1000, client]);
         }
+    }
+
+    #[test]
+    fn time_in_the_socket_counts_from_a_pause_until_the_node_has_caught_up() {
+        let at = |seconds| Time::ZERO + Duration::from_secs(seconds);
+        let read = |queue: &mut FairQueue, now, count, has_unread_requests| {
+            let waiter = Waiter {
+                client: ClientId(0),
+                request_id: 1,
+                received_at: at(now),
+                deadline: at(now + 16),
+            };
+            let writes = (0..count).map(|_| WaitingWrite::new(waiter, Bytes::new(), Index(0)));
+            queue
+                .push_run(writes.collect(), has_unread_requests)
+                .unwrap()
+                .since(Time::ZERO)
+                .as_secs()
+        };
+        let queue = &mut FairQueue::default();
+        push(queue, 2, MAX_BYTES / 2);
+        assert_eq!(read(queue, 0, 1, true), 15);
+        assert_eq!(read(queue, 1, DEEP_FLOW_WRITES, true), 16);
+        assert_eq!(read(queue, 2, 4 * MAX_PENDING_REQUESTS, true), 16);
+        // At four pipelines in 8 s, a write has waited for 2 s.
+        queue.pop(ClientId(2), Lane::Direct);
+        assert_eq!(read(queue, 9, 1, false), 22);
+        assert_eq!(read(queue, 10, 1, true), 25);
     }
 
     #[test]

@@ -6,6 +6,7 @@ use std::mem;
 
 use raft_model::{Index, LogId, LogTime, Time};
 use raft_state::machine::command::{Envelope, SessionHeader};
+use raft_state::machine::key::are_equal;
 use raft_state::machine::sessions::SESSION_WINDOW;
 
 use crate::driver::consensus::{Waiter, earliest};
@@ -28,13 +29,18 @@ impl<'a> WriteId<'a> {
         let Ok(Envelope::Command(Some(session))) = Envelope::decode(command) else { return None };
         Some(WriteId { user, session })
     }
+
+    /// No user has an empty name.
+    fn user_bytes(&self) -> &'a [u8] {
+        self.user.unwrap_or_default().as_bytes()
+    }
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 struct SessionKey {
     opened_at: LogTime,
     name: Vec<u8>,
-    user: Option<String>,
+    user: Vec<u8>,
 }
 
 #[derive(Debug, Default)]
@@ -81,7 +87,9 @@ impl NumberedWrites {
     #[inline]
     fn select(&mut self, write: WriteId<'_>, applied: Index) -> &mut SessionWrites {
         let (key, id) = (&self.current.0, write.session.id);
-        if key.opened_at != id.opened_at || key.name != id.name || key.user.as_deref() != write.user
+        if key.opened_at != id.opened_at
+            || !are_equal(&key.name, id.name)
+            || !are_equal(&key.user, write.user_bytes())
         {
             self.switch_session(write, applied);
         }
@@ -93,7 +101,7 @@ impl NumberedWrites {
     }
 
     fn switch_session(&mut self, write: WriteId<'_>, applied: Index) {
-        let (id, user) = (write.session.id, write.user.map(str::to_owned));
+        let (id, user) = (write.session.id, write.user_bytes().to_vec());
         let key = SessionKey { opened_at: id.opened_at, name: id.name.to_vec(), user };
         let next = self.others.remove_entry(&key).unwrap_or((key, SessionWrites::default()));
         let (key, session) = mem::replace(&mut self.current, next);

@@ -58,7 +58,7 @@ impl Load {
         Load { bytes: change(self.bytes), entries: change(self.entries) }
     }
 
-    fn combine(self, other: Load, operation: fn(u64, u64) -> u64) -> Load {
+    pub(super) fn combine(self, other: Load, operation: fn(u64, u64) -> u64) -> Load {
         Load {
             bytes: operation(self.bytes, other.bytes),
             entries: operation(self.entries, other.entries),
@@ -160,6 +160,11 @@ impl Window {
 
     pub(super) fn is_empty(&self) -> bool {
         self.groups.is_empty()
+    }
+
+    /// The part of the window for each of `client_count` clients.
+    pub(super) fn share(&self, client_count: usize) -> Load {
+        self.limit.map(|amount| amount / client_count as u64)
     }
 
     /// The part of the window that is unused.

@@ -13,7 +13,7 @@ use raft_model::{Batch, EntryRef, Index, LogTime};
 use raft_ops::daemon;
 use raft_state::machine::apply::ApplyResult;
 use raft_state::machine::checkpoint::CheckpointReport;
-use raft_state::machine::command::{Envelope, check_size};
+use raft_state::machine::command::check_size;
 use raft_state::machine::custom::{CustomMachine, MachineError, SharedMachine, catch_panic};
 use raft_state::machine::fields::MAX_COMMAND_BYTES;
 use raft_state::machine::snapshot::{BookmarkManifest, SnapshotImage};
@@ -227,21 +227,18 @@ impl<M: Machine> MachineService for MachineAdapter<M> {
     }
 
     /// For authorization, the whole state machine counts as a single key: its name.
-    fn authorize(
-        &self,
-        requester: &Requester,
-        request: &RequestBody,
-    ) -> Result<(), AuthorizeError> {
-        let RequestBody::Write(command) = request else {
-            return requester.check_key(AccessRight::Read, M::NAME.as_bytes());
-        };
+    fn authorize_command(&self, requester: &Requester, _: &[u8]) -> Result<(), AuthorizeError> {
         // Even a command that only closes a session needs write permission, since it can modify the
         // state machine.
-        requester.check_key(AccessRight::Write, M::NAME.as_bytes())?;
-        match Envelope::decode(command)?.session_name() {
-            Some(name) => requester.check_session_name(name, &self.state),
-            None => Ok(()),
-        }
+        requester.check_key(AccessRight::Write, M::NAME.as_bytes())
+    }
+
+    fn authorize_session(&self, requester: &Requester, name: &[u8]) -> Result<(), AuthorizeError> {
+        requester.check_session_name(name, &self.state)
+    }
+
+    fn authorize_read(&self, requester: &Requester, _: &RequestBody) -> Result<(), AuthorizeError> {
+        requester.check_key(AccessRight::Read, M::NAME.as_bytes())
     }
 
     fn apply(

@@ -78,9 +78,20 @@ pub trait MachineService: StreamService + Any + Send {
     fn validate_command(&self, command: &[u8], limits: &NodeLimits) -> Result<u32, RequestError>;
     /// How a command may grow the state, or `None` if it can't.
     fn growth(&self, command: &[u8]) -> Option<StateGrowth>;
-    /// Checks that a user may make a request: a command, a query or a watch.
-    fn authorize(&self, requester: &Requester, request: &RequestBody)
-    -> Result<(), AuthorizeError>;
+    /// Checks that a user may send a command, apart from the session in its envelope.
+    fn authorize_command(
+        &self,
+        requester: &Requester,
+        command: &[u8],
+    ) -> Result<(), AuthorizeError>;
+    /// Checks that a user may send commands in the named session, or open or close it.
+    fn authorize_session(&self, requester: &Requester, name: &[u8]) -> Result<(), AuthorizeError>;
+    /// Checks that a user may make a query or a watch.
+    fn authorize_read(
+        &self,
+        requester: &Requester,
+        request: &RequestBody,
+    ) -> Result<(), AuthorizeError>;
 
     /// Applies the next entries, and adds their results to `run`. Checks `has_budget` after each
     /// entry. Returns whether the run may continue.
