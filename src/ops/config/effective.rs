@@ -20,7 +20,11 @@ pub(super) fn render(loaded: &LoadedConfig) -> String {
         max_archive_age: loaded.max_archive_age,
     };
     writer.write_section("Cluster", schema::CLUSTER_KEYS, &cluster);
-    let storage = StorageSection { log: config.storage.clone(), max_memory: *max_memory };
+    let storage = StorageSection {
+        log: config.storage.clone(),
+        max_memory: *max_memory,
+        maps_all_appends: loaded.maps_all_appends,
+    };
     writer.write_section("Storage", schema::STORAGE_KEYS, &storage);
     writer.write_section("Snapshot", schema::SNAPSHOT_KEYS, &config.snapshot);
     if let Some(requirement) = describe_disk_requirement(config) {

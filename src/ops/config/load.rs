@@ -63,6 +63,9 @@ pub struct LoadedConfig {
     pub max_feature_level: Option<u32>,
     #[doc(hidden)]
     pub max_archive_age: MaxArchiveAge,
+    /// `Append = mapping`.
+    #[doc(hidden)]
+    pub maps_all_appends: bool,
     pub(super) max_memory: Option<u64>,
     pub(super) max_script_time: Duration,
     pub(super) tls: TlsConfig,
@@ -89,6 +92,15 @@ impl LoadedConfig {
     #[must_use]
     pub const fn max_script_time(&self) -> Duration {
         self.max_script_time
+    }
+
+    /// Whether the operator has set `MinLogSize`, even if to its default.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_explicit_min_log_size(&self) -> bool {
+        let is_default =
+            self.config.snapshot.min_log_size == SnapshotConfig::default().min_log_size;
+        !is_default || self.is_set("Snapshot", "MinLogSize")
     }
 
     /// The TLS settings.
@@ -231,7 +243,7 @@ impl Loader<'_> {
             nodes: Vec::new(),
         };
         self.load_section("Storage", schema::STORAGE_KEYS, &mut storage);
-        let StorageSection { log, max_memory } = storage;
+        let StorageSection { log, max_memory, maps_all_appends } = storage;
         config.storage = log;
         self.load_section("Snapshot", schema::SNAPSHOT_KEYS, &mut config.snapshot);
         let mut client = ClientSection::default();
@@ -270,6 +282,7 @@ impl Loader<'_> {
             form_cluster,
             max_feature_level,
             max_archive_age,
+            maps_all_appends,
             max_memory,
             max_script_time: client.max_script_time,
             tls,

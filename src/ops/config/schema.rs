@@ -44,6 +44,7 @@ const MAX_VALUE_BYTES: u64 = MAX_ENTRY_BYTES as u64 / 2;
 pub(super) struct StorageSection {
     pub(super) log: StorageConfig,
     pub(super) max_memory: Option<u64>,
+    pub(super) maps_all_appends: bool,
 }
 
 pub(super) const STORAGE_KEYS: &[KeySpec<StorageSection>] = &[
@@ -66,6 +67,19 @@ pub(super) const STORAGE_KEYS: &[KeySpec<StorageSection>] = &[
         },
         doc: "Whether writes are synced to disk before they are acknowledged. With `none`, a power \
               failure may lose acknowledged writes, so use it only for data that you can recreate.",
+    },
+    KeySpec {
+        name: "Append",
+        default: KeyDefault::Text("auto"),
+        kind: ValueKind::Choice {
+            choices: &["auto", "mapping"],
+            store: |storage, index| storage.maps_all_appends = index == 1,
+            selected_index: |storage| usize::from(storage.maps_all_appends),
+        },
+        doc: "How entries reach a log file. `auto` copies appends below 16 KiB into the file's \
+              memory mapping, and writes larger ones with `pwritev`. `mapping` copies all of them, \
+              which [costs more CPU time](../benchmarks.md#in-production). The files and their \
+              durability are the same.",
     },
     KeySpec {
         name: "MinFreeSpace",
@@ -95,7 +109,8 @@ pub(super) const SNAPSHOT_KEYS: &[KeySpec<SnapshotConfig>] = &[
         default: KeyDefault::Text("64MiB"),
         kind: ValueKind::Size(|snapshot| &mut snapshot.min_log_size, MIB..=TIB),
         doc: "The minimum log size that triggers a snapshot. On a volume that is too small for \
-              such a log, snapshots are taken earlier.",
+              such a log, snapshots are taken earlier. Unless you set this key, they are taken \
+              [later under load](limits.md#disk) on a volume with ample space.",
     },
     KeySpec {
         name: "LogRatio",
@@ -342,7 +357,10 @@ impl Default for StorageConfig {
 impl Default for StorageSection {
     fn default() -> StorageSection {
         let log = StorageConfig { segment_size: 0, sync: SyncPolicy::Always, min_free_space: 0 };
-        with_defaults(StorageSection { log, max_memory: None }, STORAGE_KEYS)
+        with_defaults(
+            StorageSection { log, max_memory: None, maps_all_appends: false },
+            STORAGE_KEYS,
+        )
     }
 }
 

@@ -125,6 +125,7 @@ const IN_MEMORY_RESTORE_ERROR: &str = "--restore doesn't work with InMemoryStora
 /// directory. `restore_path` is the snapshot file from which to restore a new cluster.
 pub(crate) fn open(
     config: &Config,
+    maps_all_appends: bool,
     node: &NodeConfig,
     machine_type: MachineType,
     random: (u128, u64),
@@ -139,8 +140,7 @@ pub(crate) fn open(
                 open_and_recover(
                     RealDisk,
                     config,
-                    node,
-                    random,
+                    OpenOptions { maps_all_appends, ..open_options(config, node, random) },
                     &path,
                     restore_path,
                     type_and_sink,
@@ -181,8 +181,7 @@ pub fn open_on_disk<D: Disk>(
     open_and_recover(
         disk,
         config,
-        node,
-        random,
+        open_options(config, node, random),
         &directory,
         restore_path,
         (machine_type, SnapshotLoader::sink),
@@ -204,14 +203,12 @@ type SinkFactory = fn(&MachineType) -> Box<dyn SnapshotSink>;
 fn open_and_recover<D: Disk>(
     disk: D,
     config: &Config,
-    node: &NodeConfig,
-    random: (u128, u64),
+    options: OpenOptions,
     directory: &Path,
     restore_path: Option<&Path>,
     (machine_type, make_sink): (MachineType, SinkFactory),
 ) -> Result<(DataDirectory, RecoveryReport), ExitReason> {
     let backup = restore_path.map(|path| BackupFile::open(&disk, path)).transpose()?;
-    let options = open_options(config, node, random);
     finish_pending_quarantine(&disk, directory, &options, &machine_type)?;
     // With an in-memory log, the node is a new member after every restart.
     let can_resume = config.cluster.storage_class == StorageClass::File;
@@ -388,6 +385,7 @@ pub(crate) fn open_options(
             SyncPolicy::Always => SyncMode::Always,
             SyncPolicy::None => SyncMode::Deferred,
         },
+        maps_all_appends: false,
         min_free_bytes: config.storage.min_free_space,
     }
 }

@@ -464,6 +464,7 @@ fn open_directory(
     let incarnation_and_seed = (rand::random(), rand::random());
     let opened = open(
         config,
+        options.settings.maps_all_appends,
         node,
         options.machine_type.clone(),
         incarnation_and_seed,

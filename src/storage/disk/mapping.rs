@@ -4,7 +4,6 @@
 use std::fs::File;
 use std::io::{self, IoSlice};
 use std::os::fd::AsFd;
-use std::os::unix::fs::FileExt;
 
 use memmap2::{Advice, MmapOptions, MmapRaw};
 use rustix::event::{PollFd, PollFlags, Timespec};
@@ -26,8 +25,8 @@ pub struct FileMapping {
     file: File,
 }
 
-/// Blocks of at least this many bytes are written with a system call instead of through the mapping.
-/// Both go through the page cache, but the call fills it in larger units, which sync faster.
+/// Blocks of at least this many bytes are normally written with a system call. Like the mapping, it
+/// goes through the page cache, but fills that in larger units, which sync faster.
 const PWRITE_THRESHOLD: usize = 16_384;
 
 impl FileMapping {
@@ -52,9 +51,6 @@ impl MappedRegion for FileMapping {
     fn store(&mut self, offset: usize, bytes: &[u8]) -> io::Result<()> {
         let end = offset.checked_add(bytes.len()).expect("the end offset doesn't overflow");
         assert!(end <= self.map.len(), "{offset}..{end} of {}", self.map.len());
-        if bytes.len() >= PWRITE_THRESHOLD {
-            return self.file.write_all_at(bytes, offset as u64);
-        }
         // SAFETY: the range lies within the mapping, as asserted above, and the mapping lives as
         // long as `self`. Source and destination can't overlap: `bytes` is a Rust slice, and no
         // slice of the mapping is ever created. `&mut self` excludes other stores from this
@@ -74,9 +70,20 @@ impl MappedRegion for FileMapping {
         &mut self,
         mut offset: usize,
         parts: impl Iterator<Item = &'a [u8]> + Clone,
+        must_map: bool,
     ) -> io::Result<()> {
         let length: usize = parts.clone().map(<[u8]>::len).sum();
-        if length < PWRITE_THRESHOLD {
+        assert!(
+            offset + length <= self.map.len(),
+            "{length} bytes at {offset} of {}",
+            self.map.len()
+        );
+        if must_map && length >= PWRITE_THRESHOLD {
+            // This saves a fault for each page. If it fails, as it does before Linux 5.14, the
+            // stores fault as usual.
+            let _ = self.map.advise_range(Advice::PopulateWrite, offset, length);
+        }
+        if must_map || length < PWRITE_THRESHOLD {
             for part in parts {
                 self.store(offset, part)?;
                 offset += part.len();
@@ -85,11 +92,6 @@ impl MappedRegion for FileMapping {
         }
         // Storing the short parts through the mapping would cost a page fault for each page, and a
         // TLB flush on all cores when the sync write-protects the page again.
-        assert!(
-            offset + length <= self.map.len(),
-            "{length} bytes at {offset} of {}",
-            self.map.len()
-        );
         let mut slices: Vec<IoSlice<'_>> = parts.map(IoSlice::new).collect();
         let mut unwritten = &mut slices[..];
         while !unwritten.is_empty() {

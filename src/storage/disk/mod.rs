@@ -118,11 +118,13 @@ pub trait MappedRegion: fmt::Debug + Send + 'static {
     /// Panics if the bytes don't lie within the region.
     fn store(&mut self, offset: usize, bytes: &[u8]) -> io::Result<()>;
 
-    /// Stores consecutive `parts` from `offset` on, like one [`MappedRegion::store`] for each.
+    /// Stores consecutive `parts` from `offset` on, like one [`MappedRegion::store`] for each. A
+    /// large block may bypass the mapping, unless `_must_map` is set.
     fn store_all<'a>(
         &mut self,
         mut offset: usize,
         parts: impl Iterator<Item = &'a [u8]> + Clone,
+        _must_map: bool,
     ) -> io::Result<()>
     where
         Self: Sized,

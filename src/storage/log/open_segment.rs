@@ -176,7 +176,7 @@ impl<D: Disk> OpenSegment<D> {
         let encoded_header = header.encode(self.header.salt);
         let parts = iter::once(&encoded_header[..]).chain(batches.iter().map(Batch::as_bytes));
         self.region
-            .store_all(header.offset as usize, parts)
+            .store_all(header.offset as usize, parts, shared.maps_all_appends)
             .map_err(|source| self.disk_error(shared, "write", source))?;
         self.end = header.end();
         self.block_count += 1;

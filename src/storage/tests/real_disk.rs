@@ -197,15 +197,24 @@ fn sigbus_prints_one_line_and_exits_with_74() {
 }
 
 #[test]
-fn block_with_more_parts_than_one_system_call_takes_is_stored_whole() {
-    let dir = tempfile::tempdir().unwrap();
-    let file = RealDisk.open(&dir.path().join("segment"), AccessMode::Create).unwrap();
-    file.allocate(1 << 16).unwrap();
-    let bytes: Vec<u8> = (0..30_000_u32).map(|offset| (offset % 251) as u8).collect();
-    file.map(1 << 16).unwrap().store_all(512, bytes.chunks(11)).unwrap();
-    let mut stored = vec![0; bytes.len()];
-    file.read_at(512, &mut stored).unwrap();
-    assert!(stored == bytes);
+fn large_block_with_many_parts_bypasses_the_mapping_unless_it_must_not() {
+    let written_by_calls = || -> usize {
+        let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+        counters.lines().find_map(|line| line.strip_prefix("wchar: ")).unwrap().parse().unwrap()
+    };
+    for (must_map, expected) in [(false, 30_000), (true, 0)] {
+        let dir = tempfile::tempdir().unwrap();
+        let file = RealDisk.open(&dir.path().join("segment"), AccessMode::Create).unwrap();
+        file.allocate(1 << 16).unwrap();
+        let bytes: Vec<u8> = (0..30_000_u32).map(|offset| (offset % 251) as u8).collect();
+        let before = written_by_calls();
+        // That is more parts than one system call takes.
+        file.map(1 << 16).unwrap().store_all(512, bytes.chunks(11), must_map).unwrap();
+        assert_eq!(written_by_calls() - before, expected);
+        let mut stored = vec![0; bytes.len()];
+        file.read_at(512, &mut stored).unwrap();
+        assert!(stored == bytes);
+    }
 }
 
 #[test]

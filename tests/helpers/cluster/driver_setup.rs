@@ -20,6 +20,7 @@ use raft_wire::StorageKind;
 
 /// Snapshots are only taken on request.
 pub const MANUAL_SNAPSHOTS: SnapshotPolicy = SnapshotPolicy {
+    stretches_intervals: false,
     min_log_bytes: u64::MAX,
     log_ratio: 1,
     max_age: Duration::MAX,
@@ -51,6 +52,7 @@ pub fn open_options(node_id: u16, segment_bytes: u64) -> OpenOptions {
         seed: u64::from(node_id),
         segment_bytes,
         sync: SyncMode::Always,
+        maps_all_appends: false,
         min_free_bytes: 0,
     }
 }

@@ -185,3 +185,35 @@ fn snapshot_is_retained_while_client_downloads_it() {
     cluster.run_ms(30_000);
     assert_eq!(cluster.request(leader, first_chunk()), "snapshot_gone");
 }
+
+#[test]
+fn intervals_stretch_under_load_where_there_is_space_and_return_it_afterwards() {
+    let snapshot_policy = SnapshotPolicy {
+        min_log_bytes: 4 * MIB,
+        log_ratio: AUTO_LOG_RATIO,
+        stretches_intervals: true,
+        ..MANUAL_SNAPSHOTS
+    };
+    let (mut cluster, leader) =
+        Cluster::start_and_elect(ClusterSpec { snapshot_policy, ..on_disk_spec(3) });
+    let small_node = leader % 3 + 1;
+    cluster.usable_bytes.extend([(1, 1 << 30), (2, 1 << 30), (3, 1 << 30), (small_node, 30 * MIB)]);
+    cluster.run_ms(1001);
+    let value = "v".repeat(VALUE_BYTES);
+    let mut peak_mib = [0; 2];
+    for number in 0..1000 {
+        assert_eq!(cluster.write(leader, &format!("k{}", number % 35), &value), "done");
+        for (peak, node) in peak_mib.iter_mut().zip([leader, small_node]) {
+            *peak = (log_bytes(&mut cluster, node) / MIB).max(*peak);
+        }
+    }
+    // With 2 MiB of data, two stretched intervals take 40 MiB.
+    assert!((38..44).contains(&peak_mib[0]) && peak_mib[1] < 24, "{peak_mib:?}");
+    cluster.run_ms(11_000);
+    for node in 1..=3 {
+        assert!(log_bytes(&mut cluster, node) < 4 * MIB);
+    }
+    let last = cluster.applied_index(leader);
+    cluster.run_ms(11_000);
+    assert_eq!(cluster.applied_index(leader), last, "no further snapshot is due");
+}

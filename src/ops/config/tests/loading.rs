@@ -289,6 +289,14 @@ fn effective_config_round_trips() {
 }
 
 #[test]
+fn min_log_size_is_explicit_even_with_its_default_value() {
+    for (section, is_explicit) in [("", false), ("[Snapshot]\nMinLogSize = 64MiB", true)] {
+        let loaded = load(&format!("{SHIPPED_INI}{section}")).unwrap();
+        assert_eq!(loaded.has_explicit_min_log_size(), is_explicit);
+    }
+}
+
+#[test]
 fn effective_config_reports_disk_requirement() {
     let custom_settings =
         "[Snapshot]\nMinLogSize = 256MiB\nLogRatio = 4\nKeepEntries = 10000\nMaxLagSize = 1GiB";

@@ -12,6 +12,7 @@ mod receiver;
 mod requests;
 mod schedule;
 mod sender;
+mod stretch;
 mod thread;
 mod verification;
 mod writer;
@@ -71,8 +72,12 @@ impl SnapshotManager {
         policy: SnapshotPolicy,
         retained: Vec<RetainedSnapshot>,
     ) -> SnapshotManager {
-        let schedule =
-            SnapshotSchedule::new(policy, retained).with_usage(replica.machine().usage());
+        // Nobody knows how long a custom state machine takes to replay its log.
+        let stretches_intervals = policy.stretches_intervals && !replica.has_custom_machine();
+        let mut schedule =
+            SnapshotSchedule::new(SnapshotPolicy { stretches_intervals, ..policy }, retained)
+                .with_usage(replica.machine().usage());
+        schedule.record_existing_log(consensus.metadata().log_bytes);
         let mut snapshots = SnapshotManager { schedule, ..SnapshotManager::default() };
         snapshots.record_resumed_log(consensus, replica);
         snapshots

@@ -16,6 +16,7 @@ use raft_wire::RetainedSnapshot;
 
 use super::log_budget::{LogBudget, SNAPSHOTS_ON_DISK};
 use super::pacer::SnapshotPacer;
+use super::stretch::{LoadDetector, stretched_bytes};
 use crate::driver::consensus::Waiter;
 use crate::driver::service::StateUsage;
 
@@ -55,6 +56,8 @@ pub struct SnapshotPolicy {
     pub max_age: Duration,
     /// The maximum log size that is retained for a lagging member.
     pub max_lag_bytes: u64,
+    /// With `LogRatio = auto`, whether intervals may be longer under load.
+    pub stretches_intervals: bool,
 }
 
 /// Tracks the existing snapshots, and decides when the next one is due.
@@ -74,6 +77,11 @@ pub(crate) struct SnapshotSchedule {
     /// The state machine steps (units of apply work) in the current interval. A restart has to
     /// repeat them.
     apply_steps: u64,
+    /// Whether the previous interval was stretched. It stays on disk until the next snapshot.
+    was_stretched: bool,
+    /// Whether the latest snapshot frees a stretched interval, and may closely follow another one.
+    frees_stretched: bool,
+    load: LoadDetector,
     /// The log time of the checkpoint that started the current interval, or of the first entry.
     interval_start: Option<LogTime>,
     /// Whether any entry in the current interval has changed the state.
@@ -151,8 +159,15 @@ impl SnapshotSchedule {
     /// Records an applied entry of the given size.
     pub(super) fn record_entry(&mut self, bytes: usize, changes_state: bool, log_time: LogTime) {
         self.appended_bytes += bytes as u64;
+        self.load.record_entry(bytes as u64, self.policy.min_log_bytes, log_time);
         self.has_changed |= changes_state;
         self.interval_start.get_or_insert(log_time);
+    }
+
+    /// Records the size of the log at startup, which may include a stretched interval.
+    pub(super) fn record_existing_log(&mut self, log_bytes: u64) {
+        self.was_stretched =
+            self.may_stretch() && log_bytes / SNAPSHOTS_ON_DISK > self.interval_bytes();
     }
 
     /// Records that an on-disk state machine resumed `log_bytes` after the newest snapshot.
@@ -199,8 +214,12 @@ impl SnapshotSchedule {
     /// Whether a snapshot is due: by policy, because one was lost, or because a client is waiting.
     /// Only one snapshot is taken at a time.
     pub(crate) fn is_due(&self, log_time: LogTime) -> bool {
-        let is_log_long = self.current_interval_bytes() >= self.interval_bytes()
-            || self.apply_steps >= self.interval_steps();
+        let is_interval_full = if self.load.is_under_load(log_time) {
+            self.current_interval_bytes() >= self.max_interval_bytes()
+        } else {
+            self.current_interval_bytes() >= self.interval_bytes() || self.was_stretched
+        };
+        let is_log_long = is_interval_full || self.apply_steps >= self.interval_steps();
         let age = self.interval_start.map_or(0, |start| log_time.0.saturating_sub(start.0));
         let is_old = self.has_changed && u128::from(age) >= self.policy.max_age.as_nanos();
         let is_needed = self.has_lost_snapshot || !self.waiters.is_empty();
@@ -213,7 +232,7 @@ impl SnapshotSchedule {
     pub(super) fn is_overdue(&self) -> bool {
         let Some(budget) = self.budget.filter(|_| self.is_bounded()) else { return false };
         self.current_interval_bytes()
-            >= self.interval_bytes().saturating_add(budget.unpersisted_bytes)
+            >= self.max_interval_bytes().saturating_add(budget.unpersisted_bytes)
             || self.apply_steps / 2 >= self.interval_steps()
     }
 
@@ -240,7 +259,9 @@ impl SnapshotSchedule {
 
     /// The maximum log size that is retained for a lagging member.
     pub(super) fn max_lag_bytes(&self) -> u64 {
-        self.policy.max_lag_bytes.min(self.volume_interval_bytes())
+        // Returning borrowed space must leave as much as the usual schedule would.
+        let usual_bytes = if self.frees_stretched { 2 * self.interval_bytes() } else { 0 };
+        self.policy.max_lag_bytes.max(usual_bytes).min(self.volume_interval_bytes())
     }
 
     /// The maximum log size that is retained while a member catches up from a snapshot.
@@ -260,7 +281,7 @@ impl SnapshotSchedule {
     /// size.
     pub(super) fn has_space_for_snapshot(&self, bytes: u64) -> bool {
         // The volume holds one interval per snapshot, and each interval leaves this much unused.
-        let slack = self.volume_interval_bytes() - self.interval_bytes();
+        let slack = self.volume_interval_bytes() - self.max_interval_bytes();
         slack.saturating_mul(SNAPSHOTS_ON_DISK) >= bytes
     }
 
@@ -285,6 +306,23 @@ impl SnapshotSchedule {
     /// The log growth at which a snapshot is due.
     fn interval_bytes(&self) -> u64 {
         self.configured_interval_bytes().min(self.volume_interval_bytes())
+    }
+
+    const fn may_stretch(&self) -> bool {
+        self.policy.stretches_intervals && self.policy.log_ratio == AUTO_LOG_RATIO
+    }
+
+    /// The log growth at which a snapshot is due under load.
+    fn max_interval_bytes(&self) -> u64 {
+        let stretched = self.budget.filter(|_| self.may_stretch()).map_or(0, |budget| {
+            // The first snapshot reveals the size of the data.
+            stretched_bytes(
+                self.policy.min_log_bytes,
+                self.newest_snapshot_bytes(),
+                budget.interval_bytes,
+            )
+        });
+        stretched.max(self.interval_bytes())
     }
 
     /// The interval that the policy requests, regardless of disk space.
@@ -345,6 +383,10 @@ impl SnapshotSchedule {
             .is_bounded()
             .then(|| SnapshotPacer::new(self.log_growth_budget(), self.next_snapshot_bytes()));
         self.data_sizes.at_last_start = self.data_sizes.current;
+        self.frees_stretched = self.was_stretched;
+        // Every interval overshoots a little.
+        self.was_stretched = self.max_interval_bytes() > self.interval_bytes()
+            && self.current_interval_bytes() > self.interval_bytes() / 2 * 3;
         self.start_interval(log_time);
         self.active = Some(ActiveSnapshot { index, log_time, started_at: now });
         true
@@ -463,6 +505,7 @@ mod tests {
             log_ratio: 4,
             max_age: Duration::from_secs(60),
             max_lag_bytes: 0,
+            stretches_intervals: false,
         }
     }
 
@@ -509,6 +552,43 @@ mod tests {
         assert!(!schedule.is_due(LogTime(0)));
         schedule.record_steps(1);
         assert!(schedule.is_due(LogTime(0)));
+    }
+
+    #[test]
+    fn only_default_settings_stretch_and_never_on_a_volume_of_the_recommended_size() {
+        const MIB: u64 = 1 << 20;
+        let stretches = |stretches_intervals, log_ratio, data_bytes, volume_bytes| {
+            let policy = SnapshotPolicy {
+                min_log_bytes: 64 * MIB,
+                log_ratio,
+                stretches_intervals,
+                ..policy()
+            };
+            let mut schedule = SnapshotSchedule::new(policy, vec![retained(5, data_bytes)]);
+            schedule.budget = Some(LogBudget::new(volume_bytes, data_bytes, 64 * MIB));
+            schedule.max_interval_bytes() > schedule.interval_bytes()
+        };
+        for data in [10 * MIB, 128 * MIB, 900 * MIB] {
+            assert!(stretches(true, AUTO_LOG_RATIO, data, 1 << 40));
+            assert!(!stretches(false, AUTO_LOG_RATIO, data, 1 << 40));
+            assert!(!stretches(true, 1, data, 1 << 40));
+            assert!(!stretches(true, AUTO_LOG_RATIO, data, 5 * data + 512 * MIB));
+        }
+    }
+
+    #[test]
+    fn returning_borrowed_space_keeps_two_usual_intervals_for_lagging_members() {
+        let mut schedule = auto_ratio_schedule(20_000);
+        schedule.policy.stretches_intervals = true;
+        schedule.budget = Some(LogBudget { interval_bytes: 1 << 30, unpersisted_bytes: 100 });
+        schedule.record_entry(50_000, true, LogTime(0));
+        assert!(!schedule.is_due(LogTime(0)));
+        let later = LogTime(10 * NANOS_PER_SEC);
+        for index in [7, 8] {
+            assert!(schedule.is_due(later) && schedule.try_start(Index(index), later, Time::ZERO));
+            schedule.on_saved(retained(index, 20_000).id);
+        }
+        assert_eq!((schedule.is_due(later), schedule.max_lag_bytes()), (false, 20_000));
     }
 
     #[test]

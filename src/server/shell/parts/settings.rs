@@ -53,6 +53,10 @@ pub struct NodeSettings {
     /// Whether all clients have full access, regardless of the cluster's permissions. This is meant
     /// for an operator who is locked out.
     pub ignore_permissions: bool,
+    /// Whether snapshot intervals may be stretched under load.
+    pub stretches_intervals: bool,
+    /// `Append = mapping`.
+    pub(crate) maps_all_appends: bool,
     /// States how many clients can connect, if the open file limit has lowered `MaxConnections`.
     pub(crate) fd_warning: Option<String>,
     /// The file system of which the node warns its clients.
@@ -76,6 +80,8 @@ impl NodeSettings {
             max_archive_age: MaxArchiveAge::Unset,
             priority: 0,
             ignore_permissions: false,
+            stretches_intervals: false,
+            maps_all_appends: false,
             fd_warning: None,
             unsupported_file_system: None,
         }
@@ -92,6 +98,8 @@ impl NodeSettings {
             max_feature_level: loaded.max_feature_level,
             max_archive_age: loaded.max_archive_age,
             priority: loaded.priority(local_id),
+            stretches_intervals: !loaded.has_explicit_min_log_size(),
+            maps_all_appends: loaded.maps_all_appends,
             ..NodeSettings::new(loaded.config)
         }
     }
@@ -105,11 +113,15 @@ impl NodeSettings {
         config.nodes.clone_from(&new.config.nodes);
         let needs_restart = config != new.config
             || self.config.node_by_id(local_id) != new.config.node_by_id(local_id)
-            || self.http_address != new.http_address;
+            || self.http_address != new.http_address
+            || self.stretches_intervals != new.stretches_intervals
+            || self.maps_all_appends != new.maps_all_appends;
         *self = NodeSettings {
             config,
             http_address: self.http_address.take(),
             can_bootstrap: self.can_bootstrap,
+            stretches_intervals: self.stretches_intervals,
+            maps_all_appends: self.maps_all_appends,
             ignore_permissions: self.ignore_permissions,
             unsupported_file_system: self.unsupported_file_system,
             ..new
@@ -240,6 +252,7 @@ impl NodeSettings {
             log_ratio: snapshot.log_ratio,
             max_age: snapshot.max_age,
             max_lag_bytes: snapshot.max_lag_size,
+            stretches_intervals: self.stretches_intervals,
         }
     }
 }

@@ -1,6 +1,10 @@
 //! Tests with full disks, stalled disks and power loss.
 
-use raft_test_cluster::harness::{Cluster, ClusterSpec, TestVolume, make_leader, wait_until};
+use std::fs;
+
+use raft_test_cluster::harness::{
+    Cluster, ClusterSpec, TestVolume, make_leader, number_after, wait_until,
+};
 use rustix::process::Signal;
 
 use crate::load::Load;
@@ -16,7 +20,51 @@ fn mount_volumes(cluster: &Cluster, size_mib: u64) -> Vec<TestVolume> {
 #[test]
 #[ignore = "needs root"]
 fn acknowledged_writes_survive_power_loss_on_all_nodes() {
-    let mut cluster = Cluster::new(&ClusterSpec::default());
+    lose_power_under_load("auto");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn mapped_appends_survive_power_loss_on_all_nodes() {
+    lose_power_under_load("mapping");
+}
+
+#[test]
+fn large_appends_go_where_the_setting_says_and_survive_a_kill() {
+    for (append, is_mapped) in [("auto", false), ("mapping", true)] {
+        let mut cluster = cluster_with_append(append);
+        cluster.start_all();
+        let value = "v".repeat(900_000);
+        cluster.client().put_until_acked("large", &value);
+        let leader = cluster.wait_for_leader();
+        cluster.wait_for_convergence();
+        wait_until("the leader's sync", || {
+            cluster.status(leader).is_some_and(|status| status.durable >= status.commit)
+        });
+        let threads =
+            fs::read_dir(format!("/proc/{}/task", cluster.node(leader).pid().as_raw_nonzero()))
+                .unwrap();
+        let read = |thread: &fs::DirEntry, file| {
+            fs::read_to_string(thread.path().join(file)).unwrap_or_default()
+        };
+        let log_thread = threads.flatten().find(|thread| read(thread, "comm") == "raft-log\n");
+        let written_by_calls = number_after(&read(&log_thread.unwrap(), "io"), "wchar:");
+        assert_eq!(written_by_calls < 900_000, is_mapped, "{written_by_calls}");
+        cluster.stop_all(Signal::KILL);
+        cluster.start_all();
+        cluster.wait_for_leader();
+        assert!(cluster.client().get("large") == Some(value));
+    }
+}
+
+fn cluster_with_append(append: &str) -> Cluster {
+    let cluster = Cluster::new(&ClusterSpec::default());
+    cluster.replace_in_config("[Storage]", &format!("[Storage]\nAppend = {append}"));
+    cluster
+}
+
+fn lose_power_under_load(append: &str) {
+    let mut cluster = cluster_with_append(append);
     let volumes = mount_volumes(&cluster, 160);
     let rounds = std::env::var("RAFT_POWER_CUTS").ok().and_then(|rounds| rounds.parse().ok());
     cluster.start_all();
@@ -25,6 +73,9 @@ fn acknowledged_writes_survive_power_loss_on_all_nodes() {
     for round in 0..rounds.unwrap_or(DEFAULT_POWER_LOSS_COUNT) {
         // Vary the number of writes between power losses.
         load.wait_for_writes(40 + 17 * u64::from(round % 7));
+        // The settings differ only for large blocks.
+        let large = round.to_string().repeat(100_000);
+        cluster.client().put_until_acked("large", &large);
         TestVolume::simulate_power_loss(&volumes);
         for id in cluster.ids() {
             // A node that has nothing to write doesn't notice the power loss.
@@ -34,6 +85,8 @@ fn acknowledged_writes_survive_power_loss_on_all_nodes() {
         }
         volumes.iter().for_each(TestVolume::remount);
         cluster.start_all();
+        cluster.wait_for_leader();
+        assert!(cluster.client().get("large") == Some(large));
     }
     load.wait_for_writes(20);
     load.stop_and_check(&cluster);

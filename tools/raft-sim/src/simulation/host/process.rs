@@ -113,6 +113,7 @@ impl Simulation {
         if auto_join_mode == Some(AutoJoinMode::WithoutCertificates) {
             settings.tls.mode = TlsMode::Allow;
         }
+        settings.stretches_intervals = true;
         settings.priority = self.scenario.node_priority(host.node_index());
         let server = Server::new(io, settings, None, host.node_id, &directory, bootstrap_mode);
         host.server = Some(Box::new(server));
