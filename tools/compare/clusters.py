@@ -178,10 +178,12 @@ class Cluster:
                 times[f"{role}.{thread}"] += time_ns // (self.nodes - 1 if role == "follower" else 1)
         return times
 
+    def snapshot_count(self, node: int) -> int:
+        """Counts the completed snapshots in a raft node's log."""
+        return len(re.findall(r"\[snapshot\]|\ssnapshot\s+index=", self.read_log(node)))
+
     def snapshots_per_node(self) -> float:
-        """Counts the completed snapshots in raft's logs."""
-        logs = "".join(map(self.read_log, range(self.nodes)))
-        return len(re.findall(r"\[snapshot\]|\ssnapshot\s+index=", logs)) / self.nodes
+        return sum(map(self.snapshot_count, range(self.nodes))) / self.nodes
 
 
 class RaftCluster(Cluster):
@@ -195,12 +197,15 @@ class RaftCluster(Cluster):
         self.build = build
         self.overrides = overrides
 
-    def start(self) -> None:
+    def configure(self) -> None:
         text = "[Cluster]\nDataDirectory = data\n[Nodes]\n"
         text += "".join(f"Node{node} = N{node}\n" for node in range(1, self.nodes + 1))
         for node, port in enumerate(self.ports, 1):
             text += f"[Node.N{node}]\nHost = {self.host(node - 1)}\nPort = {port}\n"
         (self.directory / "raft.ini").write_text(text + self.settings)
+
+    def start(self) -> None:
+        self.configure()
         for index in range(self.nodes):
             self.spawn(self.node_command(index))
         for index, port in enumerate(self.ports):
@@ -219,11 +224,39 @@ class RaftCluster(Cluster):
         self.wait_for_port(self.etcd_port)
         wait_for(lambda: redis_call(self.redis_port, "EXISTS", "probe") == 0, "connecting the gate")
 
+    def control_command(self, *words: object) -> list[object]:
+        return [require_program(self.build.ctl), "-c", "raft.ini", *words]
+
     def control(self, *words: object) -> str:
-        return run([require_program(self.build.ctl), "-c", "raft.ini", *words], self.directory, quiet=True)
+        return run(self.control_command(*words), self.directory, quiet=True)
 
     def leader(self) -> int:
         return int(json.loads(self.control("status", "--json"))["leader"]) - 1
+
+
+class SecuredCluster(RaftCluster):
+    """Nodes with TLS and permissions, set up as the manual advises. `control` acts as the admin."""
+
+    settings = "[Tls]\nMode = require\n"
+
+    def configure(self) -> None:
+        super().configure()
+        self.control("tls", "init")
+
+    def start(self) -> None:
+        super().start()
+        self.control("role", "set", "root", "--admin")
+        self.control("user", "add", "admin", "--role", "root")
+        self.control("user", "enable", "admin")
+
+    def add_user(self, name: str) -> Path:
+        """Returns the token file of a user who may use the keys that begin with its name."""
+        self.control("role", "set", name, "--read", name, "--write", name)
+        self.control("user", "add", name, "--role", name)
+        path = self.directory / f"{name}.token"
+        path.touch(0o600)
+        path.write_text(self.control("user", "token", name))
+        return path
 
 
 class PeerCluster(Cluster):
@@ -243,7 +276,7 @@ class PeerCluster(Cluster):
     def accepts_write(self, port: int) -> bool:
         self.check_processes()
         with suppress(SystemExit):
-            return bool(run([self.generator, "plain", port, 1, 1, 0, 0], quiet=True))
+            return bool(run([self.generator, "plain", port, 1, 0, 1, 1, 0], quiet=True))
         return False
 
     def leader(self) -> int:

@@ -3,6 +3,7 @@
 from results import Table, ratio
 
 from sections.libraries import RS_BTREE, STORE
+from sections.production import PLAIN, PRODUCTION
 
 # The title, the quoted table and row, and the other system.
 ROWS = [
@@ -16,6 +17,9 @@ ROWS = [
 def summarize(tables: dict[str, Table]) -> Table:
     """Omits the rows whose tables weren't measured."""
     rows = []
+    if "production" in tables:
+        cells = [tables["production"].cell(row, "Writes/s") for row in (PRODUCTION, PLAIN)]
+        rows.append(["Native puts/s with sessions, TLS and permissions", "raft without them", *cells, ratio(*cells)])
     if "libraries" in tables:
         for size in (16, 256):
             cells = [tables["libraries"].cell(system, f"{size} B: writes/s") for system in (STORE, RS_BTREE)]

@@ -7,6 +7,8 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from clusters import Cluster, PeerCluster, RaftCluster
+from cycles import MAX_LOAD_S, cpu_metrics, measure_cycles
+from loads import KEYS
 from options import Options
 from processes import run
 from results import Metrics, Results, Table, measure_rounds, ratio
@@ -51,9 +53,11 @@ class WriteLoad:
     value_bytes: int
     clients: int = 64
     depth: int = 32
-    warm_up_s: float = 2
-    # Long enough to include snapshots.
-    seconds: float = 6
+    keys: int = KEYS
+    warm_up_s: float = 1
+    seconds: float = 4
+    # Whether a system that takes snapshots continues until it completes one. That yields no latencies.
+    covers_cycles: bool = True
     # The writes per second of an open loop.
     rate: int | None = None
 
@@ -72,22 +76,20 @@ def measure_round(options: Options, load: WriteLoad, system: str) -> Metrics:
     generator = [options.peer("write-load"), "plain" if system in PEERS else "map" if system == MAP else "store"]
     with create_cluster(options, system) as cluster:
         leader = cluster.leader()
-        command = [*generator, cluster.ports[leader], load.clients, load.depth, load.value_bytes]
+        data = [*generator, cluster.ports[leader], round(options.scaled(load.keys)), load.value_bytes]
+        command = [*data, load.clients, load.depth]
+        run([*data, 64, 32, "fill"])
         # Keeps preallocation, and the deletion of the previous cluster, out of the measured time.
         os.sync()
         run([*command, options.scaled(load.warm_up_s)])
         cluster.settle()
-        snapshots, before = cluster.snapshots_per_node(), cluster.cpu_times_ns(leader)
+        if load.covers_cycles and isinstance(cluster, RaftCluster) and system != NO_SNAPSHOTS:
+            return measure_cycles(options, cluster, [*command, MAX_LOAD_S], load.seconds)
+        before = cluster.cpu_times_ns(leader)
         metrics: Metrics = json.loads(run([*command, options.scaled(load.seconds), *filter(None, [load.rate])]))
-        # Counts the work that followers and snapshots still have to do.
+        # Counts the work that followers still have to do.
         cluster.settle()
-        after = cluster.cpu_times_ns(leader)
-        metrics["snapshots"] = cluster.snapshots_per_node() - snapshots
-    for key in (f"{role}.{thread}" for role in ROLES for thread in THREADS):
-        if key in after:
-            metrics[key] = (after[key] - before[key]) / 1000 / metrics["writes"]
-    metrics["cpu_us"] = metrics["leader.total"] + (cluster.nodes - 1) * metrics["follower.total"]
-    return metrics
+        return metrics | cpu_metrics(cluster, before, cluster.cpu_times_ns(leader), metrics["writes"])
 
 
 def comparison_table(name: str, systems: list[str], columns: list[Column], note: str = "") -> Table:
@@ -130,9 +132,9 @@ def measure(options: Options) -> Iterator[Table]:
     yield budget_table(by_size)
 
     systems = [RS_BTREE, RS_THREAD, OPENRAFT, *stores]
-    single = compare("one in flight", systems, WriteLoad(16, clients=1, depth=1, warm_up_s=0.5, seconds=1))
+    single = compare("one in flight", systems, WriteLoad(16, clients=1, depth=1, seconds=1, covers_cycles=False))
     rate = round(by_size[256].median(stores[0], "rate") / 2)
-    open_loop = compare("open loop", [RS_BTREE, *stores], WriteLoad(256, rate=rate))
+    open_loop = compare("open loop", [RS_BTREE, *stores], WriteLoad(256, seconds=6, covers_cycles=False, rate=rate))
     columns = [
         ("One in flight: median, µs", single, "p50_us", 0),
         ("CPU, µs", single, "cpu_us", 0),

@@ -1,5 +1,5 @@
-//! Writes 100,000 random keys to a leader on loopback, and prints the results as JSON. Exits with
-//! an error at the first failed write.
+//! Writes random keys to a leader on loopback, and prints the results as JSON. Exits with an error
+//! at the first failed write. With `fill` as the duration, it ends once it has written every key.
 //!
 //! Without a rate, this is a closed loop: each client keeps `DEPTH` writes in flight. With a rate
 //! in writes per second, it is an open loop: batches of `DEPTH` writes are scheduled at even
@@ -21,7 +21,8 @@ use raft_peers::{Connection, Result, loopback};
 use protocol::Protocol;
 use workload::Workload;
 
-const USAGE: &str = "expected: plain|store|map PORT CLIENTS DEPTH VALUE_BYTES SECONDS [RATE]";
+const USAGE: &str =
+    "expected: plain|store|map PORT KEYS VALUE_BYTES CLIENTS DEPTH SECONDS|fill [RATE]";
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 const TIMER: Token = Token(usize::MAX - 1);
 
@@ -31,6 +32,8 @@ struct Args {
     clients: usize,
     depth: usize,
     value_bytes: usize,
+    keys: NonZeroU32,
+    fills: bool,
     duration: Duration,
     rate: Option<NonZeroU32>,
 }
@@ -38,15 +41,18 @@ struct Args {
 impl Args {
     fn parse() -> Result<Self> {
         let args: Vec<String> = env::args().skip(1).collect();
-        let ([protocol, port, clients, depth, value_bytes, seconds], rest) =
+        let ([protocol, port, keys, value_bytes, clients, depth, seconds], rest) =
             args.split_first_chunk().ok_or(USAGE)?;
+        let fills = seconds == "fill";
         Ok(Self {
             protocol: Protocol::parse(protocol)?,
             address: loopback(port)?,
             clients: clients.parse::<NonZeroUsize>()?.get(),
             depth: depth.parse::<NonZeroUsize>()?.get(),
             value_bytes: value_bytes.parse()?,
-            duration: Duration::try_from_secs_f64(seconds.parse()?)?,
+            keys: keys.parse()?,
+            fills,
+            duration: Duration::try_from_secs_f64(if fills { 0.0 } else { seconds.parse()? })?,
             rate: rest.first().map(|rate| rate.parse()).transpose()?,
         })
     }
@@ -81,7 +87,7 @@ impl Generator {
             let connection = Connection::register(socket, &poll, Token(index))?;
             clients.push(Client { connection, in_flight: VecDeque::new() });
         }
-        let workload = Workload::new(args.value_bytes);
+        let workload = Workload::new(args.keys.get(), args.value_bytes, args.fills);
         Ok(Self {
             args,
             poll,
@@ -102,7 +108,7 @@ impl Generator {
             self.wait(&mut events)?;
             for event in &events {
                 let now = self.receive(event.token().0)?;
-                if now - start < self.args.duration {
+                if now - start < self.args.duration || self.workload.is_filling() {
                     self.fill_pipeline(event.token().0, now);
                 }
             }

@@ -4,10 +4,14 @@ use std::hash::{BuildHasher, RandomState};
 
 use raft_peers::Key;
 
-const KEY_DIGITS: usize = 5;
+const KEY_DIGITS: usize = 10;
+/// A prime, so that its multiples visit all keys.
+const FILL_STRIDE: u64 = 2_654_435_761;
 const DISTINCT_VALUES: usize = 1 << 18;
 
 pub struct Workload {
+    keys: u64,
+    unfilled_keys: u64,
     random_state: u64,
     /// Each value is a slice of these bytes.
     noise: Vec<u8>,
@@ -15,17 +19,25 @@ pub struct Workload {
 }
 
 impl Workload {
-    pub fn new(value_bytes: usize) -> Self {
+    pub fn new(keys: u32, value_bytes: usize, fills: bool) -> Self {
         let mut random_state = RandomState::new().hash_one(0) | 1;
         let noise =
             (0..DISTINCT_VALUES + value_bytes).map(|_| xorshift(&mut random_state) as u8).collect();
-        Self { random_state, noise, value_bytes }
+        let keys = u64::from(keys);
+        Self { keys, unfilled_keys: if fills { keys } else { 0 }, random_state, noise, value_bytes }
+    }
+
+    pub fn is_filling(&self) -> bool {
+        self.unfilled_keys > 0
     }
 
     pub fn next_write(&mut self) -> (Key, &[u8]) {
         let random = xorshift(&mut self.random_state);
         let mut key = *b"bench:0000000000";
-        let mut number = random >> 32;
+        let mut number =
+            if self.is_filling() { self.unfilled_keys * FILL_STRIDE } else { random >> 32 }
+                % self.keys;
+        self.unfilled_keys = self.unfilled_keys.saturating_sub(1);
         for digit in key.iter_mut().rev().take(KEY_DIGITS) {
             *digit = b'0' + (number % 10) as u8;
             number /= 10;
