@@ -51,7 +51,7 @@ pub use blocking::survey::{query_each_node, survey, survey_with};
 pub use blocking::watch::Watch;
 pub use connection::channel::NodeInfo;
 pub use connection::{ConnectionError, ReplyReader};
-pub use dispatcher::{DialRequest, Dispatcher};
+pub use dispatcher::{DialRequest, Dispatcher, WriteLimit};
 pub use options::Options;
 pub use request::outcome::{
     Attempt, AttemptResult, ClientError, ReadResponse, RejectedError, RejectionReason,

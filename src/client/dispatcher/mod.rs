@@ -22,6 +22,7 @@ mod pending_request;
 mod sending;
 mod stall;
 mod timeouts;
+mod write_limit;
 
 use std::collections::VecDeque;
 use std::io::{Read, Write};
@@ -36,6 +37,7 @@ pub(super) use self::detached::DetachedConnection;
 pub(super) use self::pending_request::OrphanedWrite;
 use self::pending_request::PendingRequest;
 use self::stall::{PING_ID, StallDetector};
+pub use self::write_limit::WriteLimit;
 use super::connection::{Connection, ConnectionError, ConnectionLostError, ReplyReader};
 use super::request::call::CallAction;
 use super::request::tracker::{AttemptDecision, RequestTracker, RetryTarget};
@@ -88,6 +90,7 @@ pub struct Dispatcher<S, T> {
     pub(super) in_flight_count: usize,
     /// The total length of the commands and queries that await a reply.
     in_flight_bytes: usize,
+    write_limit: WriteLimit,
     /// The id of the latest request that has been held back.
     last_held_back_id: u64,
     /// The total length of the commands and queries in `requests`.
@@ -180,6 +183,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             requests: VecDeque::new(),
             in_flight_count: 0,
             in_flight_bytes: 0,
+            write_limit: WriteLimit::default(),
             last_held_back_id: 0,
             pending_bytes: 0,
             last_request_id: 0,
@@ -381,6 +385,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
                 return self.detach_connection(index, body);
             }
             let Some(body) = self.requests[index].join_parts(body) else { continue };
+            self.adapt_write_limit(index, &body);
             // A `Part` that wasn't consumed by joining is the first page of a scan.
             let has_more_pages = matches!(body, ReplyBody::Part { .. });
             let decision =
@@ -557,6 +562,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         }
         if self.requests.is_empty() {
             self.state = DispatchState::Searching;
+            self.write_limit = WriteLimit::default();
             self.retry_target = None;
             self.next_timeout = None;
             self.stall_detector.clear();

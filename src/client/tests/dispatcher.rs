@@ -1,7 +1,7 @@
 //! Tests of the dispatcher with several requests and a manual clock.
 
 use std::io::ErrorKind;
-use std::net::{Ipv4Addr, TcpStream};
+use std::net::TcpStream;
 use std::thread;
 use std::time::Duration;
 
@@ -9,16 +9,10 @@ use raft_model::{Index, LogTime, StartNumber, Time};
 use raft_wire::{Consistency, ReplyBody, RequestBody, SLOW_REQUESTS_PING_ID};
 
 use super::fake::{FakeNode, Reaction};
-use super::support::FakeNodeExt;
+use super::support::{FakeNodeExt, TIMEOUT, at_ms};
 use crate::{
     AttemptResult, ClientError, ClientRequest, Dispatcher, Endpoint, HandshakeOptions, Options,
 };
-
-const TIMEOUT: Duration = Duration::from_secs(9);
-
-fn at_ms(milliseconds: u64) -> Time {
-    Time::ZERO + Duration::from_millis(milliseconds)
-}
 
 /// Returns a node that replies only to pings, and a dispatcher with a status request from time 0
 /// and a ping from `ping_at`.
@@ -70,9 +64,7 @@ fn dial_cut_short_by_deadline_does_not_hide_connection_refused() {
 fn attempt_timeout_counts_from_the_last_reply() {
     let (node, mut dispatcher) = dispatcher_with_two_requests(Time::ZERO);
     dispatcher.send(Time::ZERO).unwrap();
-    let socket = TcpStream::connect((Ipv4Addr::LOCALHOST, node.port())).unwrap();
-    socket.set_nonblocking(true).unwrap();
-    dispatcher.on_dialed(Ok((socket, Ipv4Addr::LOCALHOST.into())));
+    node.accept_dial(&mut dispatcher);
     while dispatcher.take_completed().is_none() {
         dispatcher.send(Time::ZERO);
         thread::sleep(Duration::from_millis(1)); // polls
@@ -93,9 +85,7 @@ fn etcd_request_outlasts_its_deadline_while_node_replies_to_pings() {
     let etcd_request = ClientRequest::etcd_read(&Default::default(), Consistency::Linearizable);
     dispatcher.submit(etcd_request.unwrap(), "call", Time::ZERO, TIMEOUT);
     dispatcher.send(Time::ZERO).unwrap();
-    let socket = TcpStream::connect((Ipv4Addr::LOCALHOST, node.port())).unwrap();
-    socket.set_nonblocking(true).unwrap();
-    dispatcher.on_dialed(Ok((socket, Ipv4Addr::LOCALHOST.into())));
+    node.accept_dial(&mut dispatcher);
     for now in [0, 2000, 4000, 6000, 8000].map(at_ms) {
         while dispatcher.take_completed().is_none() {
             dispatcher.send(now);
@@ -156,9 +146,7 @@ fn error_after_disconnects(
         };
         while ping_count() == disconnect_count || dispatcher.connection.is_some() {
             if dispatcher.send(now).is_some() {
-                let socket = TcpStream::connect((Ipv4Addr::LOCALHOST, node.port())).unwrap();
-                socket.set_nonblocking(true).unwrap();
-                dispatcher.on_dialed(Ok((socket, Ipv4Addr::LOCALHOST.into())));
+                node.accept_dial(&mut dispatcher);
             }
             thread::sleep(Duration::from_millis(1)); // polls
             dispatcher.read();

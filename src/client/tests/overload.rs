@@ -1,22 +1,16 @@
 //! Tests how the dispatcher treats a leader that is alive, but slow to take writes.
 
-use std::net::{Ipv4Addr, TcpStream};
+use std::net::TcpStream;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, channel};
-use std::thread;
-use std::time::Duration;
 
 use raft_model::{StartNumber, Time};
+use raft_test_support::wait::{wait_for, wait_until};
 use raft_wire::{RejectionCode, ReplyBody, RequestBody};
 
 use super::fake::{FakeNode, Reaction};
-use super::support::FakeNodeExt;
+use super::support::{FakeNodeExt, PUT_RESPONSE, TIMEOUT, at_ms, reply_to_write};
 use crate::{ClientError, ClientRequest, Dispatcher, HandshakeOptions, RejectionReason};
-
-const TIMEOUT: Duration = Duration::from_secs(9);
-
-fn at_ms(milliseconds: u64) -> Time {
-    Time::ZERO + Duration::from_millis(milliseconds)
-}
 
 struct SlowLeader {
     _node: FakeNode,
@@ -27,7 +21,10 @@ struct SlowLeader {
 
 impl SlowLeader {
     /// Submits numbered writes of these sizes to a node that reacts to each with `reaction`.
-    fn start(sizes: &[usize], reaction: fn() -> Reaction) -> SlowLeader {
+    fn start(
+        sizes: &[usize],
+        reaction: impl Fn() -> Reaction + Send + Sync + 'static,
+    ) -> SlowLeader {
         let (sender, timeouts_ms) = channel();
         let node = FakeNode::start(move |request| match request.body {
             RequestBody::Ping => Reaction::Reply(ReplyBody::Pong),
@@ -45,30 +42,31 @@ impl SlowLeader {
             dispatcher.submit(write, tag, Time::ZERO, TIMEOUT);
         }
         dispatcher.send(Time::ZERO).unwrap();
-        let socket = TcpStream::connect((Ipv4Addr::LOCALHOST, node.port())).unwrap();
-        socket.set_nonblocking(true).unwrap();
-        dispatcher.on_dialed(Ok((socket, Ipv4Addr::LOCALHOST.into())));
+        node.accept_dial(&mut dispatcher);
         SlowLeader { _node: node, dispatcher, timeouts_ms }
     }
 
     /// Exchanges data until the node has received another write, and returns its timeout.
     fn next_write(&mut self, now: Time) -> u32 {
-        loop {
+        wait_for("the next write", || {
             self.dispatcher.read();
             assert!(self.dispatcher.send(now).is_none(), "the connection was given up");
-            if let Ok(timeout_ms) = self.timeouts_ms.recv_timeout(Duration::from_millis(1)) {
-                return timeout_ms;
-            }
-        }
+            self.timeouts_ms.try_recv().ok()
+        })
     }
 
-    fn wait_until(&mut self, now: Time, condition: impl Fn(&Dispatcher<TcpStream, usize>) -> bool) {
-        while !condition(&self.dispatcher) {
-            self.dispatcher.send(now);
-            thread::sleep(Duration::from_millis(1)); // polls
+    fn exchange_until(&mut self, now: Time, condition: fn(&Dispatcher<TcpStream, usize>) -> bool) {
+        wait_until("the node's replies", || {
             self.dispatcher.read();
-        }
+            self.dispatcher.send(now);
+            condition(&self.dispatcher)
+        });
     }
+}
+
+fn reject_as_busy() -> Reaction {
+    let text = "overloaded".to_owned();
+    Reaction::Reply(ReplyBody::Refused { code: RejectionCode::Busy, leader: None, text })
 }
 
 fn is_busy(result: &Result<ReplyBody, ClientError>) -> bool {
@@ -97,12 +95,26 @@ fn write_that_is_held_back_too_long_is_rejected_unsent() {
 
 #[test]
 fn write_is_not_resent_to_a_busy_leader_shortly_before_its_deadline() {
-    let mut leader = SlowLeader::start(&[1], || {
-        let text = "overloaded".to_owned();
-        Reaction::Reply(ReplyBody::Refused { code: RejectionCode::Busy, leader: None, text })
-    });
-    leader.wait_until(Time::ZERO, Dispatcher::is_backing_off);
+    let mut leader = SlowLeader::start(&[1], reject_as_busy);
+    leader.exchange_until(Time::ZERO, Dispatcher::is_backing_off);
     leader.dispatcher.handle_timeout(at_ms(6000));
     assert!(leader.dispatcher.send(at_ms(6000)).is_none());
     assert!(is_busy(&leader.dispatcher.take_completed().unwrap().1));
+}
+
+#[test]
+fn rejected_pipeline_is_resent_gradually() {
+    let count = AtomicU64::new(0);
+    let mut leader =
+        SlowLeader::start(&[1; 200], move || match count.fetch_add(1, Ordering::Relaxed) {
+            0..200 => reject_as_busy(),
+            index @ 200..240 => reply_to_write(index, &PUT_RESPONSE),
+            _ => Reaction::Ignore,
+        });
+    leader.exchange_until(Time::ZERO, Dispatcher::is_backing_off);
+    leader.dispatcher.handle_timeout(at_ms(1000));
+    leader.dispatcher.send(at_ms(1000));
+    assert_eq!(leader.dispatcher.in_flight_count, 32);
+    leader.exchange_until(at_ms(1000), |dispatcher| dispatcher.completed.len() == 40);
+    assert_eq!(leader.dispatcher.in_flight_count, 42);
 }

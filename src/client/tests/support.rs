@@ -1,15 +1,18 @@
 //! Shared test helpers: timeouts, canned replies, and accessors for errors and requests.
 
+use std::net::{Ipv4Addr, TcpStream};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_model::{Index, LogId, LogTime, NodeId, Term};
+use raft_model::{Index, LogId, LogTime, NodeId, Term, Time};
 use raft_state::kv::{Command, Response, SessionState};
 use raft_wire::{LeaderHint, RejectionCode, ReplyBody, Request, RequestBody};
 
 use super::fake::{FakeNode, Reaction};
-use crate::{Client, ClientError, Endpoint, Options, RejectionReason, UnknownOutcomeReason};
+use crate::{
+    Client, ClientError, Dispatcher, Endpoint, Options, RejectionReason, UnknownOutcomeReason,
+};
 
 pub(super) const PUT_RESPONSE: Response<'static> = Response::Put { version: 1 };
 
@@ -18,6 +21,13 @@ pub(super) const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A timeout for requests that never get a response.
 pub(super) const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The timeout for tests with a manual clock.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(9);
+
+pub(super) fn at_ms(milliseconds: u64) -> Time {
+    Time::ZERO + Duration::from_millis(milliseconds)
+}
 
 /// The state of an open session.
 pub(super) const OPEN_SESSION: SessionState = SessionState {
@@ -34,6 +44,8 @@ pub(super) trait FakeNodeExt {
     /// Client options with this node as the only endpoint.
     fn options(&self, timeout: Duration) -> Options;
     fn client(&self, timeout: Duration) -> Client;
+    /// Completes a dispatcher's dial with a connection to this node.
+    fn accept_dial<T>(&self, dispatcher: &mut Dispatcher<TcpStream, T>);
     /// The names of the commands received so far.
     fn command_names(&self) -> Vec<&'static str>;
 }
@@ -49,6 +61,12 @@ impl FakeNodeExt for FakeNode {
 
     fn client(&self, timeout: Duration) -> Client {
         Client::new(self.options(timeout))
+    }
+
+    fn accept_dial<T>(&self, dispatcher: &mut Dispatcher<TcpStream, T>) {
+        let socket = TcpStream::connect((Ipv4Addr::LOCALHOST, self.port())).unwrap();
+        socket.set_nonblocking(true).unwrap();
+        dispatcher.on_dialed(Ok((socket, Ipv4Addr::LOCALHOST.into())));
     }
 
     fn command_names(&self) -> Vec<&'static str> {

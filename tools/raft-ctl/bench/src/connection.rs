@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
 use raft_client::rules::{self, ConnectionLostError, HandshakeOptions};
-use raft_client::{ConnectionError, ReplyReader};
+use raft_client::{ConnectionError, ReplyReader, WriteLimit};
 use raft_model::NodeId;
-use raft_wire::ReplyBody;
+use raft_wire::{RejectionCode, ReplyBody};
 
 use super::plan::{BenchPlan, DataGenerator};
 use super::request::BenchRequest;
@@ -37,6 +37,7 @@ pub(super) struct BenchConnection {
     free_slots: Vec<usize>,
     /// Requests that have failed. They are sent again before any new one.
     retries: Vec<BenchRequest>,
+    write_limit: WriteLimit,
     /// The client session that deduplicates retried writes, if the benchmark uses sessions.
     session: Option<BenchSession>,
     /// Whether the node has yet to confirm the session.
@@ -60,6 +61,7 @@ impl BenchConnection {
             slots: vec![None; usize::from(pipeline_depth)],
             free_slots: (0..usize::from(pipeline_depth)).rev().collect(),
             retries: Vec::new(),
+            write_limit: WriteLimit::default(),
             session,
             is_opening_session: false,
             node: None,
@@ -103,10 +105,8 @@ impl BenchConnection {
         {
             return 0;
         }
-        match &self.session {
-            Some(session) => session.window_remaining().min(self.free_slots.len()),
-            None => self.free_slots.len(),
-        }
+        let room = self.free_slots.len().min(self.write_limit.room(self.in_flight_count()));
+        self.session.as_ref().map_or(room, |session| session.window_remaining().min(room))
     }
 
     /// Starts connecting to `address`. `node` is the id of the node there, if it is known.
@@ -189,7 +189,7 @@ impl BenchConnection {
         std::mem::take(&mut self.retries)
     }
 
-    /// Adds the failed requests to the send buffer, if the connection is ready. Returns their number.
+    /// Adds failed requests to the send buffer, if the connection is ready. Returns their number.
     pub(super) fn resend(
         &mut self,
         now: Instant,
@@ -199,11 +199,11 @@ impl BenchConnection {
         if !self.has_retries() || !self.is_ready() || !self.is_backoff_over(now) {
             return 0;
         }
-        let count = self.retries.len() as u64;
-        for request in self.take_retries() {
+        let count = self.retries.len().min(self.write_limit.room(self.in_flight_count()));
+        for request in self.retries.drain(..count).collect::<Vec<_>>() {
             self.send(request, plan, generator);
         }
-        count
+        count as u64
     }
 
     /// Sends the buffered requests.
@@ -228,6 +228,13 @@ impl BenchConnection {
         let slot = usize::try_from(reply.id).unwrap_or(usize::MAX);
         let request = self.slots.get_mut(slot).and_then(Option::take).ok_or(DISCONNECTED)?;
         self.free_slots.push(slot);
+        match reply.body {
+            ReplyBody::Done { .. } => self.write_limit.on_completed(),
+            ReplyBody::Refused { code: RejectionCode::Busy, .. } if request.value_tag.is_some() => {
+                self.write_limit.on_busy(self.in_flight_count());
+            }
+            _ => {}
+        }
         Ok(Some((Some(request), reply.body)))
     }
 }
