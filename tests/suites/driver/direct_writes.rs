@@ -202,3 +202,20 @@ fn deep_pipelines_are_paused_instead_of_rejected() {
     }
     assert!(cluster.node(leader).driver.can_accept_requests(CLIENT));
 }
+
+#[test]
+fn paused_pipeline_is_read_again_once_one_of_its_writes_is_shed() {
+    let (mut cluster, leader) = connected_cluster();
+    block_log(&mut cluster, CLIENT, leader);
+    for client in (1000..1100).map(ClientId).chain([CLIENT]) {
+        if client != CLIENT {
+            cluster.handle(leader, DriverInput::ClientConnected(client));
+        }
+        while cluster.node(leader).driver.can_accept_requests(client) {
+            offer_as(&mut cluster, client, leader, vec![put("v"); 64], 64);
+        }
+    }
+    let hurried = cluster.send(leader, 300, put("v"));
+    assert_eq!(cluster.wait_for_outcome(hurried), "busy");
+    assert!(cluster.node(leader).driver.can_accept_requests(CLIENT));
+}

@@ -12,6 +12,7 @@ use raft_wire::{Consistency, ReplyBody, Request, RequestBody};
 
 use super::access::{ALICE, ROOT, cluster_with_auth};
 use super::cluster::{CLIENT, Cluster, ClusterSpec};
+use super::execution::redis_write;
 use super::permissions::{command, permission_request, token, write};
 use crate::machine_wrapper::{self, NotesMachine};
 
@@ -197,6 +198,9 @@ fn no_write_overtakes_the_retry_of_a_shed_write() {
     // The client had sent this one before it learned of the rejections.
     let on_its_way = cluster.send(leader, 0, put("k", 3));
     assert_eq!(cluster.wait_for_outcome(on_its_way), "busy");
+    // Writes for the executor have no order, and don't end the shedding with their ids.
+    let unordered = cluster.send(leader, 0, redis_write("HSET h f v"));
+    assert_eq!(cluster.wait_for_outcome(unordered), "done");
 
     for (id, value_bytes) in [(shed, 1), (waiting, 2), (on_its_way, 3)] {
         cluster.replies.remove(&id);

@@ -185,8 +185,8 @@ impl FlowControl {
             committed: consensus.raft().commit_index(),
             applied: replica.applied_index(),
         };
-        if let Some(group) = self.window.on_progress(consensus.now(), progress) {
-            self.monitor.on_applied(consensus, &group);
+        if let Some(sample) = self.window.on_progress(consensus.now(), progress) {
+            self.monitor.on_applied(consensus, &sample);
         }
     }
 
@@ -217,11 +217,13 @@ impl FlowControl {
     /// Whether a new write would pass no waiting write, and none that is to be retried.
     #[inline]
     pub(crate) fn may_bypass_queue(&self, client: ClientId, lane: Lane) -> bool {
-        !self.queue.has_writes(lane) && !self.shedding.contains_key(&client)
+        !self.queue.has_writes(lane) && !(lane.is_ordered() && self.shedding.contains_key(&client))
     }
 
     pub(crate) fn can_accept_requests(&self, client: ClientId) -> bool {
-        [Lane::Direct, Lane::Executor].into_iter().all(|lane| !self.queue.is_paused(client, lane))
+        // The rest of a shed pipeline must be rejected before its `SheddingPeriod` ends.
+        (!self.queue.is_paused(client, Lane::Direct) || self.shedding.contains_key(&client))
+            && !self.queue.is_paused(client, Lane::Executor)
     }
 
     pub(crate) fn enqueue(&mut self, lane: Lane, write: WaitingWrite) -> Result<(), RequestError> {
@@ -235,7 +237,9 @@ impl FlowControl {
     /// Sheds a new write if it would overtake the retry of one that was shed.
     #[inline]
     pub(crate) fn check_order(&mut self, lane: Lane, waiter: &Waiter) -> Result<(), RequestError> {
-        let Some(shedding) = self.shedding.get(&waiter.client) else { return Ok(()) };
+        let Some(shedding) = self.shedding.get(&waiter.client).filter(|_| lane.is_ordered()) else {
+            return Ok(());
+        };
         if waiter.request_id > shedding.last_request_id && waiter.received_at < shedding.until {
             return Err(self.shed(waiter.received_at, lane, waiter));
         }
@@ -246,8 +250,7 @@ impl FlowControl {
     /// Records that a write is shed, and returns its rejection.
     fn shed(&mut self, now: Time, lane: Lane, waiter: &Waiter) -> RequestError {
         self.monitor.rejected_writes += 1;
-        // Only gates send writes for the executor, and they expect no order among them.
-        if lane == Lane::Direct {
+        if lane.is_ordered() {
             let new =
                 SheddingPeriod { last_request_id: 0, until: now + SHEDDING_PERIOD, shed_count: 0 };
             let period = self.shedding.entry(waiter.client).or_insert(new);

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use raft_model::Time;
 use raft_model::events::{HealthCode, OverloadedResource};
+use raft_wire::MAX_BULK_FRAME_BYTES;
 
-use super::window::{QUEUEING_DELAY, WriteGroup};
+use super::window::{LatencySample, QUEUEING_DELAY, StageTimes};
 use crate::driver::consensus::{HealthProblem, NodeEvent, Overload, RaftHandle};
 
 /// An overload begins once writes have been slow for this long. Time without slow writes counts
@@ -19,8 +20,8 @@ const MAX_SLOW_PERIOD: Duration = Duration::from_secs(1);
 /// How often a lasting overload is logged.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A larger entry has a frame of its own, which no heartbeat can interrupt.
-const LARGE_ENTRY_BYTES: u64 = 64 << 10;
+/// A disk that keeps up with the followers has less than this left to write.
+const USUAL_UNPERSISTED_BYTES: u64 = 4 << 20;
 
 const RESOURCES: &[OverloadedResource] = OverloadedResource::ALL;
 
@@ -44,18 +45,18 @@ pub(super) struct OverloadMonitor {
 }
 
 impl OverloadMonitor {
-    pub(super) fn on_applied(&mut self, consensus: &mut RaftHandle, group: &WriteGroup) {
+    pub(super) fn on_applied(&mut self, consensus: &mut RaftHandle, sample: &LatencySample) {
         let now = consensus.now();
-        let latency = now.since(group.received_at);
+        let latency = now.since(sample.received_at);
         // The quorum may have moved further away, which is no overload.
-        let previous = self.best_latency.filter(|_| !group.is_lone_small_write());
-        let in_log = now.since(group.appended_at);
+        let previous = self.best_latency.filter(|_| !sample.is_lone_small_write);
+        let in_log = now.since(sample.stages.appended_at);
         let best = previous.map_or(in_log, |best| best.min(in_log));
         self.best_latency = Some(best);
         if latency < QUEUEING_DELAY + 2 * best {
             return self.relax(consensus, now);
         }
-        self.relax(consensus, group.received_at);
+        self.relax(consensus, sample.received_at);
         if self.pressure.is_zero() {
             self.onset = (self.updated_at, self.rejected_writes);
             self.blame = Default::default();
@@ -63,7 +64,7 @@ impl OverloadMonitor {
         let period = now.since(self.updated_at).min(MAX_SLOW_PERIOD);
         (self.updated_at, self.slow_latency) = (now, latency);
         self.pressure = (self.pressure + period).min(OVERLOAD_AFTER);
-        self.add_blame(slowest_resource(consensus, group), period);
+        self.add_blame(slowest_resource(consensus, sample), period);
         let is_due = match self.reported_at {
             Some(at) => now.since(at) >= REPORT_INTERVAL,
             None => self.pressure == OVERLOAD_AFTER,
@@ -125,23 +126,24 @@ impl OverloadMonitor {
     }
 }
 
-/// The resource on which a group of writes that was just applied has spent most of its time.
-fn slowest_resource(consensus: &RaftHandle, group: &WriteGroup) -> OverloadedResource {
+/// The resource on which the writes that were just applied have spent most of their time.
+fn slowest_resource(consensus: &RaftHandle, sample: &LatencySample) -> OverloadedResource {
+    let StageTimes { appended_at, durable_at, committed_at } = sample.stages;
     let now = consensus.now();
-    let in_log = now.since(group.appended_at);
-    let until = |time: Option<Time>| time.unwrap_or(now).since(group.appended_at);
+    let in_log = now.since(appended_at);
+    let until = |time: Option<Time>| time.unwrap_or(now).since(appended_at);
     if in_log < QUEUEING_DELAY / 4 {
         // The window wasn't what held these writes back. That leaves the executor, and a local
         // disk that is `MaxUnpersistedBytes` behind the followers.
-        let is_disk_behind = group.durable_at.is_none()
-            && consensus.raft().memory_usage().unpersisted_bytes > 4 << 20;
+        let is_disk_behind = durable_at.is_none()
+            && consensus.raft().memory_usage().unpersisted_bytes > USUAL_UNPERSISTED_BYTES;
         return if is_disk_behind {
             OverloadedResource::Disk
         } else {
             OverloadedResource::StateMachine
         };
     }
-    if until(group.committed_at) < in_log / 2 {
+    if until(committed_at) < in_log / 2 {
         return OverloadedResource::StateMachine;
     }
     // Followers acknowledge only what they have synced. But heartbeats don't wait for their disks,
@@ -149,8 +151,9 @@ fn slowest_resource(consensus: &RaftHandle, group: &WriteGroup) -> OverloadedRes
     // commits together with the response to the latest heartbeat, which has hardly waited.
     let peers = consensus.raft().status().peers;
     let round_trip = peers.iter().filter_map(|peer| peer.round_trip).min().unwrap_or_default();
-    let is_link_free = round_trip < in_log / 16 && group.mean_write_bytes() <= LARGE_ENTRY_BYTES;
-    if until(group.durable_at) > in_log / 8 || is_link_free {
+    let is_link_free =
+        round_trip < in_log / 16 && sample.write_bytes <= MAX_BULK_FRAME_BYTES as u64;
+    if until(durable_at) > in_log / 8 || is_link_free {
         OverloadedResource::Disk
     } else {
         OverloadedResource::Network

@@ -46,6 +46,13 @@ pub(crate) enum Lane {
     Executor,
 }
 
+impl Lane {
+    /// Only gates send writes for the executor, and they expect no order among them.
+    pub(super) fn is_ordered(self) -> bool {
+        self == Lane::Direct
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct WaitingWrite {
     pub(crate) waiter: Waiter,
@@ -158,11 +165,10 @@ impl FairQueue {
             backlog.read_count += writes.len() as u64;
         }
         let earliest_expiry = self.push(Lane::Direct, writes);
-        self.flow_mut(client, Lane::Direct).backlog = if self.is_paused(client, Lane::Direct) {
-            backlog.or(Some(SocketBacklog { since: now, read_count: 0 }))
-        } else {
-            backlog.filter(|_| has_unread_requests)
-        };
+        let new_backlog = SocketBacklog { since: now, read_count: 0 };
+        self.flow_mut(client, Lane::Direct).backlog = backlog
+            .filter(|_| has_unread_requests)
+            .or(self.is_paused(client, Lane::Direct).then_some(new_backlog));
         earliest_expiry
     }
 
@@ -368,6 +374,10 @@ mod tests {
         queue.pop(ClientId(2), Lane::Direct);
         assert_eq!(read(queue, 9, 1, false), 22);
         assert_eq!(read(queue, 10, 1, true), 25);
+        // A client whose requests have all been read starts afresh, even if it stays paused.
+        push(queue, 2, MAX_BYTES / 2);
+        assert_eq!([11, 13].map(|now| read(queue, now, 1, false)), [26, 26]);
+        assert_eq!(read(queue, 14, 1, false), 28);
     }
 
     #[test]

@@ -76,7 +76,7 @@ pub(super) struct LogProgress {
 
 /// Writes that were appended at the same time.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct WriteGroup {
+struct WriteGroup {
     last_index: Index,
     size: Load,
     /// The unapplied load up to the group's last write, when that was appended.
@@ -85,19 +85,33 @@ pub(super) struct WriteGroup {
     /// they share a sync.
     is_lone: bool,
     /// When the oldest write arrived.
-    pub(super) received_at: Time,
+    received_at: Time,
+    stages: StageTimes,
+}
+
+/// When writes entered the log, and passed the stages before being applied.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct StageTimes {
     pub(super) appended_at: Time,
     pub(super) durable_at: Option<Time>,
     pub(super) committed_at: Option<Time>,
 }
 
-impl WriteGroup {
-    pub(super) const fn mean_write_bytes(&self) -> u64 {
-        self.size.bytes / self.size.entries
-    }
+/// Describes the writes that were applied in one step.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LatencySample {
+    /// When the oldest write arrived.
+    pub(super) received_at: Time,
+    /// The stages of the newest write.
+    pub(super) stages: StageTimes,
+    /// The mean size of a write in the largest group.
+    pub(super) write_bytes: u64,
+    pub(super) is_lone_small_write: bool,
+}
 
+impl WriteGroup {
     /// Whether the group's latency is the least that any write could have had.
-    pub(super) const fn is_lone_small_write(&self) -> bool {
+    const fn is_lone_small_write(&self) -> bool {
         self.is_lone && self.size.bytes <= SMALL_WRITE_BYTES
     }
 }
@@ -192,7 +206,7 @@ impl Window {
     /// How long a write that is appended now will probably take.
     pub(super) fn expected_latency(&self, now: Time) -> Duration {
         let Some(oldest) = self.groups.front() else { return Duration::ZERO };
-        self.latest_latency.max(now.since(oldest.appended_at)).min(self.target_latency())
+        self.latest_latency.max(now.since(oldest.stages.appended_at)).min(self.target_latency())
     }
 
     /// Records that writes were appended, up to `last_index`.
@@ -211,8 +225,8 @@ impl Window {
         }
         match self.groups.back_mut() {
             Some(group)
-                if group.appended_at == now
-                    && group.committed_at.or(group.durable_at).is_none()
+                if group.stages.appended_at == now
+                    && group.stages.committed_at.or(group.stages.durable_at).is_none()
                     && group.size.is_below(max_size) =>
             {
                 group.size = group.size.combine(size, u64::saturating_add);
@@ -225,42 +239,47 @@ impl Window {
                 backlog,
                 is_lone: backlog.entries == 1,
                 received_at,
-                appended_at: now,
-                durable_at: None,
-                committed_at: None,
+                stages: StageTimes { appended_at: now, durable_at: None, committed_at: None },
             }),
         }
     }
 
-    /// Opens and resizes the window. If writes were applied, returns the last group of them, with
-    /// the arrival time of the oldest and the size of the largest.
-    pub(super) fn on_progress(&mut self, now: Time, progress: LogProgress) -> Option<WriteGroup> {
+    /// Opens and resizes the window. Returns `None` unless writes were applied.
+    pub(super) fn on_progress(
+        &mut self,
+        now: Time,
+        progress: LogProgress,
+    ) -> Option<LatencySample> {
         let previous = std::mem::replace(&mut self.progress, progress);
         self.groups_between(previous.durable, progress.durable)
-            .for_each(|group| group.durable_at = Some(now));
+            .for_each(|group| group.stages.durable_at = Some(now));
         self.groups_between(previous.committed, progress.committed)
-            .for_each(|group| group.committed_at = Some(now));
+            .for_each(|group| group.stages.committed_at = Some(now));
         let was_full = !Load::default().is_below(self.room());
-        let mut completed: Option<WriteGroup> = None;
-        while let Some(mut group) =
+        let (mut newest, mut largest, mut received_at) = (None, Load::default(), now);
+        while let Some(group) =
             self.groups.front().copied().filter(|group| group.last_index <= progress.applied)
         {
             self.groups.pop_front();
             self.in_flight = self.in_flight.combine(group.size, u64::saturating_sub);
             self.record_latency(now, &group);
-            if let Some(earlier) = completed {
-                group.received_at = group.received_at.min(earlier.received_at);
-                group.size = std::cmp::max_by_key(group.size, earlier.size, |size| size.bytes);
-            }
-            completed = Some(group);
+            received_at = received_at.min(group.received_at);
+            largest = std::cmp::max_by_key(group.size, largest, |size| size.bytes);
+            newest = Some(group);
         }
         self.forget_unused_size(now);
-        let age = self.groups.front().map(|oldest| now.since(oldest.appended_at));
+        let age = self.groups.front().map(|oldest| now.since(oldest.stages.appended_at));
         self.is_stalled = age.is_some_and(|age| age > 2 * self.target_latency());
-        self.resize(completed?.backlog);
+        let newest = newest?;
+        self.resize(newest.backlog);
         let probe_period = self.target_latency() * PROBE_PERIOD;
         self.is_probing |= was_full && self.lone_at.is_none_or(|at| now.since(at) > probe_period);
-        completed
+        Some(LatencySample {
+            received_at,
+            stages: newest.stages,
+            write_bytes: largest.bytes / largest.entries,
+            is_lone_small_write: newest.is_lone_small_write(),
+        })
     }
 
     fn groups_between(
@@ -273,7 +292,7 @@ impl Window {
     }
 
     fn record_latency(&mut self, now: Time, group: &WriteGroup) {
-        self.latest_latency = now.since(group.appended_at);
+        self.latest_latency = now.since(group.stages.appended_at);
         if group.is_lone {
             (self.lone_latency, self.lone_at) = (self.latest_latency, Some(now));
             self.is_probing = false;

@@ -29,11 +29,11 @@ pub(super) struct Overload<'a> {
     reports: Vec<TimedEvent<'a>>,
     /// The period for which the overload is known to have lasted.
     known_span: TimeSpan,
-    ending: Ending,
+    ending: OverloadEnding,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Ending {
+enum OverloadEnding {
     Ongoing,
     /// Writes became fast again.
     Recovered,
@@ -70,7 +70,8 @@ impl<'a> Overload<'a> {
         let start = first.reported_span("seconds")?.start;
         let (ending, end) = if last.is(LogEvent::OverloadEnded) {
             let is_leader = last.role() == "leader";
-            let ending = if is_leader { Ending::Recovered } else { Ending::LeaderChanged };
+            let ending =
+                if is_leader { OverloadEnding::Recovered } else { OverloadEnding::LeaderChanged };
             (ending, start + last.millis_detail("seconds")?)
         } else {
             let node = last.node_id();
@@ -84,7 +85,10 @@ impl<'a> Overload<'a> {
                 .iter()
                 .any(|event| event.is(LogEvent::NodeStarted) || !event.role().is_empty());
             let is_ongoing = timeline.is_running(node) && !has_left_office;
-            (if is_ongoing { Ending::Ongoing } else { Ending::Unrecorded }, latest.at)
+            (
+                if is_ongoing { OverloadEnding::Ongoing } else { OverloadEnding::Unrecorded },
+                latest.at,
+            )
         };
         Some(Overload { reports: reports.to_vec(), known_span: TimeSpan { start, end }, ending })
     }
@@ -99,7 +103,8 @@ impl<'a> Overload<'a> {
     }
 
     fn span(&self) -> TimeSpan {
-        let end = if self.ending == Ending::Ongoing { ONGOING } else { self.known_span.end };
+        let end =
+            if self.ending == OverloadEnding::Ongoing { ONGOING } else { self.known_span.end };
         TimeSpan { end, ..self.known_span }
     }
 
@@ -114,7 +119,7 @@ impl<'a> Overload<'a> {
             election.previous_term.is_some_and(|term| Some(term) == self.term())
         };
         self.span().end > since
-            || (self.ending != Ending::Recovered && elections.iter().any(is_next_election))
+            || (self.ending != OverloadEnding::Recovered && elections.iter().any(is_next_election))
     }
 
     pub(super) fn to_pause(&self, timeline: &Timeline<'_>) -> WritePause {
@@ -124,9 +129,13 @@ impl<'a> Overload<'a> {
         let known_millis = self.known_span.duration_millis();
         let duration = format_millis(known_millis);
         let period = match self.ending {
-            Ending::Ongoing => format!("has been overloaded since {time}, for at least {duration}"),
-            Ending::Unrecorded => format!("was overloaded for at least {duration} from {time} on"),
-            Ending::Recovered | Ending::LeaderChanged => {
+            OverloadEnding::Ongoing => {
+                format!("has been overloaded since {time}, for at least {duration}")
+            }
+            OverloadEnding::Unrecorded => {
+                format!("was overloaded for at least {duration} from {time} on")
+            }
+            OverloadEnding::Recovered | OverloadEnding::LeaderChanged => {
                 format!("was overloaded for {duration} from {time} on")
             }
         };
@@ -190,11 +199,11 @@ impl<'a> Overload<'a> {
     fn describe_ending(&self) -> Option<String> {
         let node = self.last_report().node_id();
         match self.ending {
-            Ending::Ongoing | Ending::Recovered => None,
-            Ending::LeaderChanged => {
+            OverloadEnding::Ongoing | OverloadEnding::Recovered => None,
+            OverloadEnding::LeaderChanged => {
                 Some(format!("Node {node} was still overloaded when it stopped being the leader."))
             }
-            Ending::Unrecorded => Some(format!(
+            OverloadEnding::Unrecorded => Some(format!(
                 "Node {node} was still overloaded at {}; no event says when that ended.",
                 format_time_of_day(self.known_span.end)
             )),
