@@ -20,6 +20,29 @@ FOOT_BYTES = 64
 
 
 @dataclass(frozen=True)
+class DiskActivity:
+    read_bytes: int = 0
+    written_bytes: int = 0
+    busy_s: float = 0
+
+    @staticmethod
+    def of(path: Path) -> "DiskActivity":
+        """The totals of the block device that holds `path`; zeros if there is no single one."""
+        device = path.stat().st_dev
+        with suppress(FileNotFoundError):
+            fields = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat").read_text().split()
+            return DiskActivity(int(fields[2]) * 512, int(fields[6]) * 512, int(fields[9]) / 1000)
+        return DiskActivity()
+
+    def since(self, earlier: "DiskActivity") -> "DiskActivity":
+        return DiskActivity(
+            self.read_bytes - earlier.read_bytes,
+            self.written_bytes - earlier.written_bytes,
+            self.busy_s - earlier.busy_s,
+        )
+
+
+@dataclass(frozen=True)
 class Start:
     """The seconds after a node's start."""
 
@@ -28,6 +51,8 @@ class Start:
     until_loaded_s: float
     # It has applied everything, also what the others have written meanwhile.
     until_ready_s: float
+    # The traffic of the whole disk meanwhile, and for how long it had requests.
+    disk: DiskActivity
 
 
 def size_of(path: Path) -> int:
@@ -83,7 +108,7 @@ class LimitedCluster(RaftCluster):
         stopped = self.processes[node]
         stopped.terminate()
         stopped.wait(MAX_RESTART_S)
-        started = time.monotonic()
+        started, disk = time.monotonic(), DiskActivity.of(self.directory)
         self.restart(node)
 
         def seconds_until(page: str) -> float:
@@ -94,4 +119,5 @@ class LimitedCluster(RaftCluster):
                 time.sleep(POLL_S)
             return time.monotonic() - started
 
-        return Start(seconds_until("livez"), seconds_until("metrics"), seconds_until("readyz"))
+        alive_s, loaded_s, ready_s = map(seconds_until, ("livez", "metrics", "readyz"))
+        return Start(alive_s, loaded_s, ready_s, DiskActivity.of(self.directory).since(disk))

@@ -126,6 +126,8 @@ def restart_all(cluster: LimitedCluster, run: Run, start: float, first: int, lat
         run.restarts.append(Restart(began_s, ended_s, took, is_at_worst_moment))
         moment = ", just before its next snapshot" if is_at_worst_moment else ""
         print(f"second {began_s:.0f}: node {node + 1} restarted in {took.until_ready_s:.1f} s{moment}")
+        traffic = f"read {took.disk.read_bytes / GIB:.1f} GiB and wrote {took.disk.written_bytes / GIB:.1f} GiB"
+        print(f"  loaded after {took.until_loaded_s:.1f} s; the disk was busy for {took.disk.busy_s:.1f} s, {traffic}")
 
 
 def measure(cluster: LimitedCluster, run: Run, data_bytes: int, kinds: list[type[Client]]) -> None:
