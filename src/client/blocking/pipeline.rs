@@ -178,7 +178,8 @@ impl Pipeline {
     }
 
     /// Sends the submitted writes with one system call. If the node doesn't read them, this returns
-    /// after [`Options::timeout`].
+    /// after [`Options::timeout`]. Once an overloaded leader has rejected writes, some may wait for
+    /// [`Pipeline::receive`].
     pub fn flush(&mut self) {
         let deadline = self.client.clock.now() + self.client.options().timeout;
         self.client.advance(deadline);

@@ -91,6 +91,8 @@ pub struct Dispatcher<S, T> {
     /// The total length of the commands and queries that await a reply.
     in_flight_bytes: usize,
     write_limit: WriteLimit,
+    /// The id of the latest request that isn't a write.
+    last_read_id: u64,
     /// The id of the latest request that has been held back.
     last_held_back_id: u64,
     /// The total length of the commands and queries in `requests`.
@@ -184,6 +186,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             in_flight_count: 0,
             in_flight_bytes: 0,
             write_limit: WriteLimit::default(),
+            last_read_id: 0,
             last_held_back_id: 0,
             pending_bytes: 0,
             last_request_id: 0,
@@ -227,6 +230,9 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     /// Queues a request. The next [`Dispatcher::send`] sends it.
     pub(super) fn enqueue(&mut self, tracker: RequestTracker, tag: T) {
         self.last_request_id += 1;
+        if !tracker.request.is_write() {
+            self.last_read_id = self.last_request_id;
+        }
         self.pending_bytes += tracker.request.payload_len();
         self.schedule_timeout(tracker.deadline);
         self.requests.push_back(PendingRequest {
@@ -385,7 +391,9 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
                 return self.detach_connection(index, body);
             }
             let Some(body) = self.requests[index].join_parts(body) else { continue };
-            self.adapt_write_limit(index, &body);
+            if self.requests[index].tracker.request.is_write() {
+                self.write_limit.on_reply(&body);
+            }
             // A `Part` that wasn't consumed by joining is the first page of a scan.
             let has_more_pages = matches!(body, ReplyBody::Part { .. });
             let decision =
@@ -521,6 +529,9 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         self.requests[index].partial_response = Vec::new();
         self.in_flight_count -= 1;
         self.in_flight_bytes -= self.requests[index].tracker.request.payload_len();
+        if self.requests[index].tracker.request.is_write() {
+            self.write_limit.on_finished();
+        }
         if self.is_draining || matches!(decision, AttemptDecision::Retry(_)) {
             self.state = DispatchState::Searching;
         }

@@ -4,7 +4,6 @@ use std::io::{Read, Write};
 use std::mem::take;
 
 use raft_model::Time;
-use raft_wire::{RejectionCode, ReplyBody};
 
 use super::Dispatcher;
 use super::pending_request::InFlightAttempt;
@@ -18,9 +17,11 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     /// buffer.
     pub(super) fn write_queued(&mut self, now: Time) {
         while let Some(request) = self.requests.get_mut(self.in_flight_count) {
-            if (self.in_flight_bytes >= MAX_IN_FLIGHT_BYTES && request.tracker.may_be_held_back())
-                || (self.write_limit.room(self.in_flight_count) == 0
-                    && request.tracker.request.is_write())
+            // Requests are sent in order, so the write limit would delay a later read too.
+            let is_over_limit = self.write_limit.room() == 0 && request.id > self.last_read_id;
+            if is_over_limit
+                || (self.in_flight_bytes >= MAX_IN_FLIGHT_BYTES
+                    && request.tracker.may_be_held_back())
             {
                 return self.hold_back_queued();
             }
@@ -44,21 +45,12 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
                 node_timeout,
             );
             self.in_flight_bytes += request.tracker.request.payload_len();
+            if request.tracker.request.is_write() {
+                self.write_limit.on_sent();
+            }
             request.attempt = Some(InFlightAttempt { sent_at: now, attempt_timeout });
             self.in_flight_count += 1;
             self.schedule_timeout(now + attempt_timeout);
-        }
-    }
-
-    /// Learns from the reply to the request at `index`, which still counts as in flight.
-    pub(super) fn adapt_write_limit(&mut self, index: usize, reply: &ReplyBody) {
-        match reply {
-            _ if !self.requests[index].tracker.request.is_write() => {}
-            ReplyBody::Done { .. } => self.write_limit.on_completed(),
-            ReplyBody::Refused { code: RejectionCode::Busy, .. } => {
-                self.write_limit.on_busy(self.in_flight_count - 1);
-            }
-            _ => {}
         }
     }
 

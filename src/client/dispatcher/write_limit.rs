@@ -3,6 +3,8 @@
 //! Rejections share the leader's link with its entries. If deep pipelines of small writes were
 //! resent whole, the link would carry little else.
 
+use raft_wire::{RejectionCode, ReplyBody};
+
 /// Even a rejected client may have this many writes in flight.
 const MIN_WRITES: usize = 32;
 
@@ -12,6 +14,7 @@ const COMPLETIONS_PER_STEP: usize = 4;
 /// Like TCP's congestion window. There is no limit until the first rejection.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct WriteLimit {
+    in_flight_count: usize,
     /// The limit, multiplied by `COMPLETIONS_PER_STEP`.
     scaled_limit: Option<usize>,
 }
@@ -19,19 +22,30 @@ pub struct WriteLimit {
 impl WriteLimit {
     /// How many more writes may be sent.
     #[must_use]
-    pub fn room(self, in_flight_count: usize) -> usize {
+    pub fn room(self) -> usize {
         self.scaled_limit.map_or(usize::MAX, |limit| {
-            (limit / COMPLETIONS_PER_STEP).saturating_sub(in_flight_count)
+            (limit / COMPLETIONS_PER_STEP).saturating_sub(self.in_flight_count)
         })
     }
 
-    /// Records a rejection as `busy`, after which `in_flight_count` requests remain.
-    pub fn on_busy(&mut self, in_flight_count: usize) {
-        self.scaled_limit = Some(in_flight_count.max(MIN_WRITES) * COMPLETIONS_PER_STEP);
+    /// Records that a write was sent.
+    pub const fn on_sent(&mut self) {
+        self.in_flight_count += 1;
     }
 
-    /// Records that the leader has applied a write.
-    pub fn on_completed(&mut self) {
-        self.scaled_limit = self.scaled_limit.map(|limit| limit.saturating_add(1));
+    /// Adapts the limit to the reply to a write that still counts as in flight.
+    pub fn on_reply(&mut self, reply: &ReplyBody) {
+        self.scaled_limit = match reply {
+            ReplyBody::Done { .. } => self.scaled_limit.map(|limit| limit.saturating_add(1)),
+            ReplyBody::Refused { code: RejectionCode::Busy, .. } => {
+                Some(self.in_flight_count.max(MIN_WRITES) * COMPLETIONS_PER_STEP)
+            }
+            _ => self.scaled_limit,
+        };
+    }
+
+    /// Records that a write is no longer in flight, with or without a reply.
+    pub const fn on_finished(&mut self) {
+        self.in_flight_count -= 1;
     }
 }

@@ -117,4 +117,8 @@ fn rejected_pipeline_is_resent_gradually() {
     assert_eq!(leader.dispatcher.in_flight_count, 32);
     leader.exchange_until(at_ms(1000), |dispatcher| dispatcher.completed.len() == 40);
     assert_eq!(leader.dispatcher.in_flight_count, 42);
+    // A read doesn't wait for the limit.
+    leader.dispatcher.submit(ClientRequest::status(), 200, at_ms(1000), TIMEOUT);
+    leader.dispatcher.send(at_ms(1000));
+    assert_eq!(leader.dispatcher.in_flight_count, 161);
 }

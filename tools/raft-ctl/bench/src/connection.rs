@@ -13,7 +13,7 @@ use mio::{Interest, Registry, Token};
 use raft_client::rules::{self, ConnectionLostError, HandshakeOptions};
 use raft_client::{ConnectionError, ReplyReader, WriteLimit};
 use raft_model::NodeId;
-use raft_wire::{RejectionCode, ReplyBody};
+use raft_wire::ReplyBody;
 
 use super::plan::{BenchPlan, DataGenerator};
 use super::request::BenchRequest;
@@ -105,7 +105,7 @@ impl BenchConnection {
         {
             return 0;
         }
-        let room = self.free_slots.len().min(self.write_limit.room(self.in_flight_count()));
+        let room = self.free_slots.len().min(self.write_limit.room());
         self.session.as_ref().map_or(room, |session| session.window_remaining().min(room))
     }
 
@@ -135,6 +135,7 @@ impl BenchConnection {
     pub(super) fn close(&mut self) -> Vec<BenchRequest> {
         // Closing the socket also removes it from the poll.
         self.inner = None;
+        self.write_limit = WriteLimit::default();
         self.back_off();
         self.free_slots = (0..self.slots.len()).rev().collect();
         self.slots.iter_mut().filter_map(Option::take).collect()
@@ -171,6 +172,9 @@ impl BenchConnection {
             _ => None,
         };
         request.encode(slot as u64, session_header, plan, generator, &mut inner.channel);
+        if request.value_tag.is_some() {
+            self.write_limit.on_sent();
+        }
         self.slots[slot] = Some(request);
     }
 
@@ -199,7 +203,7 @@ impl BenchConnection {
         if !self.has_retries() || !self.is_ready() || !self.is_backoff_over(now) {
             return 0;
         }
-        let count = self.retries.len().min(self.write_limit.room(self.in_flight_count()));
+        let count = self.retries.len().min(self.write_limit.room());
         for request in self.retries.drain(..count).collect::<Vec<_>>() {
             self.send(request, plan, generator);
         }
@@ -228,12 +232,9 @@ impl BenchConnection {
         let slot = usize::try_from(reply.id).unwrap_or(usize::MAX);
         let request = self.slots.get_mut(slot).and_then(Option::take).ok_or(DISCONNECTED)?;
         self.free_slots.push(slot);
-        match reply.body {
-            ReplyBody::Done { .. } => self.write_limit.on_completed(),
-            ReplyBody::Refused { code: RejectionCode::Busy, .. } if request.value_tag.is_some() => {
-                self.write_limit.on_busy(self.in_flight_count());
-            }
-            _ => {}
+        if request.value_tag.is_some() {
+            self.write_limit.on_reply(&reply.body);
+            self.write_limit.on_finished();
         }
         Ok(Some((Some(request), reply.body)))
     }
