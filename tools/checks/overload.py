@@ -181,16 +181,16 @@ class Trial:
         is_met |= is_degraded and before["id"] != after["id"]
         self.report("health", text, is_met if is_overload or is_degraded else None)
 
-    def bench_puts(self, *flags: object) -> Outcomes | None:
+    def bench_puts(self, *flags: object, measured_s: int = MEASURED_S) -> Outcomes | None:
         """The failures are attempts, because the benchmark retries. It has no result if the cluster stalls."""
-        duration = ["--warm-up", 0, "--seconds", WARM_UP_S + MEASURED_S, "--per-second"]
+        duration = ["--warm-up", 0, "--seconds", WARM_UP_S + measured_s, "--per-second"]
         report = self.query("bench", "put", "--no-limits", *duration, *flags)
         if "ops" not in report:
             error = report["error"]
             self.report("acknowledged", "; ".join([error["message"], *error.get("details", [])]), False)
             return None
-        measured = sum(second["ops"] for second in report["per_second"][WARM_UP_S : WARM_UP_S + MEASURED_S])
-        outcomes = Outcomes(report["ops"], per_second=measured / MEASURED_S)
+        measured = sum(second["ops"] for second in report["per_second"][WARM_UP_S : WARM_UP_S + measured_s])
+        outcomes = Outcomes(report["ops"], per_second=measured / measured_s)
         for code, count in report["errors_by_code"].items():
             (outcomes.unknown if code in BENCH_UNKNOWN_CODES else outcomes.rejected)[code] = count
         return outcomes
@@ -281,10 +281,11 @@ def pipelines(trial: Trial) -> None:
 
 
 def small_puts(trial: Trial) -> None:
-    """The same load on the limited links, where the rejections take much of the bandwidth."""
+    """The same load on the limited links, where rejecting all pipelines once takes over 2 s."""
     with trial.observed((WARM_UP_S + MEASURED_S) / 2, is_overload=True):
-        if outcomes := trial.bench_puts("--value-size", 100, "--clients", 200, "--depth", 4096):
-            trial.report_rate(outcomes, capacity_per_s(trial.args.rate, SMALL_PUT_BYTES, NODES), has_goal=False)
+        load = ["--value-size", 100, "--clients", 200, "--depth", 4096]
+        if outcomes := trial.bench_puts(*load, measured_s=3 * MEASURED_S):
+            trial.report_rate(outcomes, capacity_per_s(trial.args.rate, SMALL_PUT_BYTES, NODES))
 
 
 def degraded(trial: Trial) -> None:

@@ -157,8 +157,8 @@ impl FairQueue {
         let mut backlog = self.flows.get(&(client, Lane::Direct)).and_then(|flow| flow.backlog);
         if let Some(backlog) = &mut backlog {
             // Pipelines that began together mustn't expire together, or their rejections would
-            // fill the link for longer than an election timeout. Each gets 1/2 to all of its time.
-            let (sent_at, share) = (backlog.sent_at(now), 64 - (client.0 % 31) as u32);
+            // fill the link for longer than an election timeout. Each gets 1/4 to all of its time.
+            let (sent_at, share) = (backlog.sent_at(now), 64 - (client.0 % 47) as u32);
             for write in &mut writes {
                 write.expires_at = sent_at + write.expires_at.since(now) * share / 64;
             }
