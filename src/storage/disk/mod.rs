@@ -11,7 +11,6 @@
 //!   even if a later sync succeeds.
 //! - A process exit loses no writes, but the page cache may then hold data that isn't on disk.
 
-mod direct;
 pub(super) mod file_system;
 pub(super) mod io_cause;
 pub(super) mod mapping;
@@ -87,10 +86,6 @@ pub trait DiskFile: fmt::Debug + Send + Sync + 'static {
     /// Fills `buffer` with the bytes at `offset`. Fails with `UnexpectedEof` if the file is too
     /// short.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
-
-    /// Announces that the file will be read from start to end, and won't change meanwhile.
-    #[doc(hidden)]
-    fn read_ahead(&self) {}
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 

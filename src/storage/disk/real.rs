@@ -2,14 +2,14 @@
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
-use std::sync::Mutex;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use rustix::fs::{Advice, OFlags};
+use rustix::io::{pread, retry_on_intr};
 
-use super::direct::DirectReader;
 use super::ignore_not_found;
 use super::mapping::FileMapping;
 use super::sync::{sync_all, sync_data};
@@ -23,7 +23,16 @@ pub struct RealDisk;
 pub struct RealFile {
     file: File,
     /// Set if the file was opened with `O_DIRECT`.
-    direct: Option<Mutex<DirectReader>>,
+    direct: Option<DirectReader>,
+}
+
+/// The state for `O_DIRECT` reads, which need whole, aligned sectors.
+#[derive(Debug)]
+struct DirectReader {
+    /// The alignment of a read's offset, length and address.
+    alignment: usize,
+    /// It is reused, because zeroing a new buffer for each read costs a sixth of the startup time.
+    bounce_buffer: Mutex<Vec<u8>>,
 }
 
 /// The lock on a file. Dropping it releases the lock.
@@ -31,6 +40,10 @@ pub struct RealFile {
 pub struct RealLock {
     _file: File,
 }
+
+/// The bounds for the alignment of `O_DIRECT` reads. Linux supports sectors of up to 64 KiB.
+const MIN_DIRECT_ALIGNMENT: u64 = 4 << 10;
+const MAX_DIRECT_ALIGNMENT: u64 = 64 << 10;
 
 /// Locking is retried, because a process that only checks whether a directory is in use holds the
 /// lock briefly, which shouldn't make startup fail.
@@ -77,10 +90,7 @@ impl Disk for RealDisk {
                 let flags = OFlags::DIRECT.bits().cast_signed();
                 match options.clone().custom_flags(flags).open(path) {
                     Ok(file) => {
-                        return Ok(RealFile {
-                            direct: Some(DirectReader::new(&file)?.into()),
-                            file,
-                        });
+                        return Ok(RealFile { direct: Some(DirectReader::new(&file)?), file });
                     }
                     // Not every file system supports `O_DIRECT`. In that case, dropping the page
                     // cache has to suffice.
@@ -165,16 +175,8 @@ impl DiskFile for RealFile {
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         match &self.direct {
-            Some(reader) => {
-                reader.lock().expect("reads don't panic").read_at(&self.file, offset, buffer)
-            }
+            Some(reader) => reader.read_at(&self.file, offset, buffer),
             None => self.file.read_exact_at(buffer, offset),
-        }
-    }
-
-    fn read_ahead(&self) {
-        if let Some(reader) = &self.direct {
-            reader.lock().expect("reads don't panic").start_read_ahead(&self.file);
         }
     }
 
@@ -220,4 +222,50 @@ fn explain_creation_error(path: &Path, error: io::Error) -> io::Error {
         return io::Error::new(error.kind(), NoFreeInodesError);
     }
     error
+}
+
+impl DirectReader {
+    fn new(file: &File) -> io::Result<DirectReader> {
+        // A file system's blocks are at least as large as the sectors of its device.
+        let block_bytes =
+            file.metadata()?.blksize().clamp(MIN_DIRECT_ALIGNMENT, MAX_DIRECT_ALIGNMENT);
+        Ok(DirectReader {
+            alignment: block_bytes.next_power_of_two() as usize,
+            bounce_buffer: Mutex::default(),
+        })
+    }
+
+    fn read_at(&self, file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        // An aligned read needs no bounce buffer.
+        let parts = [offset as usize, buffer.len(), buffer.as_ptr().addr()];
+        if parts.iter().all(|part| part.is_multiple_of(self.alignment))
+            && retry_on_intr(|| pread(file, &mut *buffer, offset))? == buffer.len()
+        {
+            return Ok(());
+        }
+        // A panic during an earlier read does no harm: the buffer is always overwritten.
+        let mut scratch = self.bounce_buffer.lock().unwrap_or_else(PoisonError::into_inner);
+        let alignment = self.alignment as u64;
+        let start = offset / alignment * alignment;
+        let skip = (offset - start) as usize;
+        let needed_len = skip + buffer.len();
+        let length = needed_len.next_multiple_of(self.alignment);
+        // A `Vec` may start at any address, so allocate enough slack to align it.
+        if scratch.len() < length + self.alignment {
+            scratch.resize(length + self.alignment, 0);
+        }
+        let padding = scratch.as_ptr().align_offset(self.alignment);
+        let sectors = &mut scratch[padding..padding + length];
+        let mut filled_len = 0;
+        while filled_len < needed_len {
+            match file.read_at(&mut sectors[filled_len..], start + filled_len as u64) {
+                Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
+                Ok(count) => filled_len += count,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        buffer.copy_from_slice(&sectors[skip..needed_len]);
+        Ok(())
+    }
 }

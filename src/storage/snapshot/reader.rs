@@ -110,10 +110,6 @@ impl<D: Disk> SnapshotFile<D> {
         }
     }
 
-    pub(super) fn read_ahead(&self) {
-        self.file.read_ahead();
-    }
-
     pub(crate) fn into_reader(self) -> SnapshotReader<D> {
         SnapshotReader { snapshot: self, position: 0, hash: Hash128::new(), buffer: Vec::new() }
     }

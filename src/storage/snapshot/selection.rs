@@ -231,9 +231,6 @@ impl<D: Disk> SnapshotLoader<D> {
         Ok(file.map(|file| {
             let sink = make_sink();
             let outcome = (!sink.wants_payload()).then_some(Ok(()));
-            if outcome.is_none() {
-                file.read_ahead();
-            }
             SnapshotLoader { reader: file.into_reader(), sink, outcome }
         }))
     }

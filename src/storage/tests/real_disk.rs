@@ -236,24 +236,3 @@ fn direct_read_returns_the_same_bytes_at_any_alignment() {
         );
     }
 }
-
-#[test]
-fn read_ahead_returns_the_same_bytes_in_any_order() {
-    const MIB: usize = 1 << 20;
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("file");
-    let bytes: Vec<u8> = (0..9 * MIB + 77).map(|offset| (offset % 251) as u8).collect();
-    std::fs::write(&path, &bytes).unwrap();
-    let file = RealDisk.open(&path, AccessMode::ReadDirect).unwrap();
-    file.read_ahead();
-    // These reads overlap, span more chunks than the thread reads ahead, skip, and go back.
-    for range in
-        [5..MIB + 9, MIB - 1..7 * MIB, 8 * MIB + 1..8 * MIB + 2, 3..9, 8 * MIB..bytes.len()]
-    {
-        let mut buffer = vec![0; range.len()];
-        file.read_at(range.start as u64, &mut buffer).unwrap();
-        assert!(buffer == bytes[range.clone()], "{range:?}");
-    }
-    let error = file.read_at(9 * MIB as u64, &mut [0; 78]).unwrap_err();
-    assert_eq!(error.kind(), std::io::ErrorKind::UnexpectedEof);
-}

@@ -24,7 +24,7 @@ use crate::log::scan::{
 };
 use crate::log::segment::SegmentHeader;
 use crate::metadata::hard_state::HardStateRecord;
-use crate::{AccessMode, Corruption, Disk, DiskFile, StorageError, TornTail};
+use crate::{AccessMode, Corruption, Disk, StorageError, TornTail};
 
 /// Completes a note that begins with the name of a [surplus] segment.
 pub(crate) const SURPLUS_NOTE: &str = "isn't part of the log: a gap follows it, and a snapshot \
@@ -234,7 +234,6 @@ impl<'a, D: Disk> LogReader<'a, D> {
             self.log.lost_segment = None;
             return Ok(self.add_blocks(segment, header, window.length(), vec![outline]));
         }
-        file.read_ahead();
         let mut scan = scan_segment(&mut window, &header)?;
         // The *live* blocks are those that belong to the log. The count is `None` if the segment
         // doesn't reach `expected_last`.
