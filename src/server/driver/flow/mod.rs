@@ -217,7 +217,8 @@ impl FlowControl {
     /// Whether a new write would pass no waiting write, and none that is to be retried.
     #[inline]
     pub(crate) fn may_bypass_queue(&self, client: ClientId, lane: Lane) -> bool {
-        !self.queue.has_writes(lane) && !(lane.is_ordered() && self.shedding.contains_key(&client))
+        let awaits_retry = lane.is_ordered() && self.shedding.contains_key(&client);
+        !self.queue.has_writes(lane) && !awaits_retry
     }
 
     pub(crate) fn can_accept_requests(&self, client: ClientId) -> bool {
