@@ -207,7 +207,7 @@ fn many_segments_are_removed_in_several_steps() {
             break;
         }
     }
-    assert_eq!(steps, [4, 4]);
+    assert_eq!(steps, [1; 8]);
 }
 
 #[test]
@@ -233,7 +233,7 @@ fn obsolete_segments_are_removed_in_several_steps() {
             break;
         }
     }
-    assert_eq!(steps, [4, 4]);
+    assert_eq!(steps, [1; 8]);
 }
 
 #[test]

@@ -18,9 +18,9 @@ use crate::{Disk, ErrorClass, FileReport, FileWork, StorageError};
 
 const MAX_EXTENTS_PER_READ: usize = 64;
 
-/// The number of segments removed per step. Compaction exceeds it if the log can't start at that
-/// segment boundary. It also limits the removal of obsolete segments.
-const REMOVAL_BATCH_SIZE: usize = 4;
+/// The number of segments removed per step, so that the driver can pause between two removals.
+/// Compaction exceeds it if the log can't start at that segment boundary.
+const REMOVAL_BATCH_SIZE: usize = 1;
 
 /// The upper bound on the entry bytes returned by one read, regardless of the requested limit.
 const MAX_READ_BYTES: u64 = 4 * MAX_ENTRY_BYTES as u64;

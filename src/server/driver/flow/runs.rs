@@ -104,7 +104,14 @@ impl<'a> RunAppender<'a> {
 
     /// Appends writes from the front of `reader`, and returns their size.
     pub(crate) fn append_buffered(mut self, reader: &mut FrameReader) -> Load {
-        reader.consume_writes(|write| self.append(self.rules.waiter(write), write.command));
+        reader.consume_writes(|write| {
+            let waiter = self.rules.waiter(write);
+            // The first call gets a copy of the code without sessions.
+            match session_of(write.command) {
+                None => self.append(waiter, write.command, None),
+                session => self.append(waiter, write.command, session),
+            }
+        });
         self.size
     }
 
@@ -112,7 +119,8 @@ impl<'a> RunAppender<'a> {
     pub(crate) fn append_waiting(mut self) -> Load {
         let writes = self.flow.queue.start_turn(self.rules.client);
         for write in &writes {
-            if self.is_applied(&write.command) || !self.append(write.waiter, &write.command) {
+            let session = session_of(&write.command);
+            if self.is_applied(session) || !self.append(write.waiter, &write.command, session) {
                 break;
             }
         }
@@ -122,8 +130,12 @@ impl<'a> RunAppender<'a> {
 
     /// Returns false if the run ends before this write.
     #[inline(always)]
-    fn append(&mut self, waiter: Waiter, command: &[u8]) -> bool {
-        let session = session_of(command);
+    fn append(
+        &mut self,
+        waiter: Waiter,
+        command: &[u8],
+        session: Option<SessionHeader<'_>>,
+    ) -> bool {
         if !self.size.is_below(self.max_size)
             || !self.rules.accepts(self.replica, self.flow, command, session)
         {
@@ -149,8 +161,8 @@ impl<'a> RunAppender<'a> {
     }
 
     /// Whether an earlier attempt has been applied, perhaps while this one waited.
-    fn is_applied(&self, command: &[u8]) -> bool {
-        self.rules.write_id(session_of(command)).is_some_and(|id| {
+    fn is_applied(&self, session: Option<SessionHeader<'_>>) -> bool {
+        self.rules.write_id(session).is_some_and(|id| {
             self.replica.common_state().cached_response(&id.session, id.user).is_some()
         })
     }

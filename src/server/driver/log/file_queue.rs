@@ -20,9 +20,12 @@ use super::read_queue::{DiskRead, ReadQueue, ReadSource};
 /// How much of a snapshot is written or loaded in one step.
 pub(crate) const SNAPSHOT_STEP_BYTES: u64 = 1 << 20;
 
-/// While clients are writing, the file thread pauses after each snapshot write step for
-/// `THROTTLE_FACTOR * step duration`. This leaves most of the disk bandwidth to the log.
+/// While clients are writing, the file thread pauses after each step of a snapshot or a compaction
+/// for `THROTTLE_FACTOR * step duration`. This leaves most of the disk bandwidth to the log.
 const THROTTLE_FACTOR: u32 = 3;
+
+/// Even a disk that deletes slowly must free space faster than the log takes it.
+const MAX_COMPACTION_PAUSE: Duration = Duration::from_millis(250);
 
 /// How long to wait before trying to create a spare segment again, if there was no space for one.
 const SPARE_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -88,6 +91,8 @@ pub(crate) struct FileQueue {
     /// The snapshots to keep when the others are deleted.
     snapshots_to_keep: Option<Vec<SnapshotId>>,
     compaction: Option<CompactionRequest>,
+    /// The end of the pause between two steps of the compaction.
+    compaction_resumes_at: Option<Time>,
     /// Whether the file system's space should be measured.
     needs_space_check: bool,
     /// Whether a space check has begun a turn of the node's own work, without using that turn up.
@@ -266,7 +271,8 @@ impl FileQueue {
     pub(super) fn deadline(&self) -> Option<Time> {
         let spare_at = self.is_creating_spare.then_some(self.next_spare_at);
         let write_at = self.can_write_snapshot().then_some(self.next_write_at);
-        spare_at.into_iter().chain(write_at).min().filter(|_| self.current_task.is_none())
+        let times = [spare_at, write_at, self.compaction_resumes_at];
+        times.into_iter().flatten().min().filter(|_| self.current_task.is_none())
     }
 
     fn can_write_snapshot(&self) -> bool {
@@ -348,13 +354,16 @@ impl FileQueue {
         if let Some(work) = self.receive_steps.pop_front().or_else(next_load) {
             return Some((FileTask::Other, work));
         }
-        // Entries are removed before the snapshots that cover them.
-        if let Some(compaction) = self.compaction.take() {
+        // The next snapshot may need the space, so it ends the pause.
+        self.compaction_resumes_at.take_if(|at| *at <= now || self.write_step.is_some());
+        if let Some(compaction) = self.compaction.take_if(|_| self.compaction_resumes_at.is_none())
+        {
             let CompactionRequest { through, retain_after, max_bytes } = compaction;
             let work = FileWork::Compact { through, retain_after, max_bytes };
             return Some((FileTask::Compact(compaction), work));
         }
-        if let Some(keep) = self.snapshots_to_keep.take() {
+        // Entries are removed before the snapshots that cover them.
+        if let Some(keep) = self.snapshots_to_keep.take_if(|_| self.compaction.is_none()) {
             return Some((FileTask::Other, FileWork::DropSnapshots { keep }));
         }
         if let Some(value) = self.garbage.pop_front() {
@@ -424,9 +433,14 @@ impl FileQueue {
     }
 
     /// Finishes one compaction step, and queues another if there are more segments to remove.
-    pub(super) fn finish_compaction(&mut self, has_more: bool) {
+    /// `is_throttled` is set while clients are writing: a file system that discards freed blocks
+    /// holds up the log's syncs meanwhile.
+    pub(super) fn finish_compaction(&mut self, now: Time, has_more: bool, is_throttled: bool) {
         if let (FileTask::Compact(compaction), true) = (self.take_task(), has_more) {
             self.compaction.get_or_insert(compaction);
+            let pause = now.since(self.task_started_at) * THROTTLE_FACTOR;
+            self.compaction_resumes_at =
+                is_throttled.then(|| now + pause.min(MAX_COMPACTION_PAUSE));
         }
     }
 

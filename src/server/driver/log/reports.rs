@@ -98,7 +98,7 @@ impl Log {
                 self.files.finish_task()
             }
             FileReport::Compacted { segments, has_more, base, log_bytes } => {
-                self.files.finish_compaction(has_more);
+                self.files.finish_compaction(consensus.now(), has_more, self.writes().is_active());
                 self.on_compacted(consensus, segments, base, log_bytes);
             }
             FileReport::ReadFailed { request_id, error } => {

@@ -124,9 +124,40 @@ fn entries_are_removed_before_the_snapshots_that_cover_them() {
     for has_more in [true, false] {
         let work = files.next_work(Time::ZERO);
         assert!(matches!(work, Some(FileWork::Compact { .. })), "{work:?}");
-        files.finish_compaction(has_more);
+        files.finish_compaction(Time::ZERO, has_more, false);
     }
     assert!(matches!(files.next_work(Time::ZERO), Some(FileWork::DropSnapshots { .. })));
+}
+
+/// A queue whose first compaction step took `millis` while clients were writing, and the step's end.
+fn after_compaction_step(millis: u64) -> (FileQueue, Time) {
+    let mut files = FileQueue::default();
+    files.compact(compaction(20));
+    files.retain_snapshots(vec![snapshot(50)]);
+    assert!(matches!(files.next_work(Time::ZERO), Some(FileWork::Compact { .. })));
+    let now = Time::ZERO + Duration::from_millis(millis);
+    files.finish_compaction(now, true, true);
+    (files, now)
+}
+
+#[test]
+fn compaction_pauses_between_steps_while_clients_write() {
+    for (step_millis, pause) in [(20, Duration::from_millis(60)), (900, MAX_COMPACTION_PAUSE)] {
+        let (mut files, now) = after_compaction_step(step_millis);
+        assert!(files.next_work(now).is_none(), "the old snapshot must wait too");
+        assert_eq!(files.deadline(), Some(now + pause));
+        assert!(matches!(files.next_work(now + pause), Some(FileWork::Compact { .. })));
+        files.finish_compaction(now + pause, false, true);
+        assert_eq!(files.deadline(), None);
+        assert!(matches!(files.next_work(now + pause), Some(FileWork::DropSnapshots { .. })));
+    }
+}
+
+#[test]
+fn next_snapshot_ends_the_pause_of_a_compaction() {
+    let (mut files, now) = after_compaction_step(20);
+    files.write_step = Some(FileWork::ContinueSnapshot { budget: 1 });
+    assert!(matches!(files.next_work(now), Some(FileWork::Compact { .. })));
 }
 
 #[test]
