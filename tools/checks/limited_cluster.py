@@ -53,6 +53,16 @@ class Start:
     until_ready_s: float
     # The traffic of the whole disk meanwhile, and for how long it had requests.
     disk: DiskActivity
+    # For how long its threads ran or waited for a CPU, in total. Without disk waits, it needs no longer.
+    runnable_s: float
+
+
+def runnable_seconds(pid: int) -> float:
+    nanoseconds = 0
+    for path in Path(f"/proc/{pid}/task").glob("*/schedstat"):
+        with suppress(FileNotFoundError, ProcessLookupError):
+            nanoseconds += sum(map(int, path.read_text().split()[:2]))
+    return nanoseconds / 1e9
 
 
 def size_of(path: Path) -> int:
@@ -120,4 +130,5 @@ class LimitedCluster(RaftCluster):
             return time.monotonic() - started
 
         alive_s, loaded_s, ready_s = map(seconds_until, ("livez", "metrics", "readyz"))
-        return Start(alive_s, loaded_s, ready_s, DiskActivity.of(self.directory).since(disk))
+        disk = DiskActivity.of(self.directory).since(disk)
+        return Start(alive_s, loaded_s, ready_s, disk, runnable_seconds(self.processes[node].pid))

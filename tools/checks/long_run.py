@@ -128,6 +128,7 @@ def restart_all(cluster: LimitedCluster, run: Run, start: float, first: int, lat
         print(f"second {began_s:.0f}: node {node + 1} restarted in {took.until_ready_s:.1f} s{moment}")
         traffic = f"read {took.disk.read_bytes / GIB:.1f} GiB and wrote {took.disk.written_bytes / GIB:.1f} GiB"
         print(f"  loaded after {took.until_loaded_s:.1f} s; the disk was busy for {took.disk.busy_s:.1f} s, {traffic}")
+        print(f"  its threads ran or waited for a CPU for {took.runnable_s:.1f} s")
 
 
 def measure(cluster: LimitedCluster, run: Run, data_bytes: int, kinds: list[type[Client]]) -> None:
