@@ -7,13 +7,12 @@
 use std::error::Error;
 use std::time::Duration;
 
-use raft_node::client::{Client, Endpoint, Options};
+use raft_node::client::Client;
 use raft_node::kv::{ExpiryPolicy, Scan};
 
 fn main() -> Result<(), Box<dyn Error>> {
     let nodes = std::env::args().nth(1).ok_or("expected HOST:PORT,HOST:PORT,...")?;
-    let endpoints = nodes.split(',').map(Endpoint::parse).collect::<Result<Vec<_>, _>>()?;
-    let mut client = Client::new(Options::new(endpoints));
+    let mut client = Client::connect(nodes)?;
 
     client.put(b"user:1", b"ann")?;
     let one_hour = ExpiryPolicy::TimeToLive(Duration::from_secs(3600));

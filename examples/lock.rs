@@ -11,10 +11,10 @@
 //! storage can: it rejects any token lower than the highest that it has seen.
 
 use std::error::Error;
-use std::thread;
 use std::time::Duration;
 
-use raft_node::client::{Endpoint, Lock, Options};
+use raft_node::client::AsyncClient;
+use tokio::runtime::Builder;
 
 /// The resource that the lock protects. In practice this is a separate service that applies the
 /// same check.
@@ -40,27 +40,25 @@ impl FencedStorage {
 
 fn main() -> Result<(), Box<dyn Error>> {
     let nodes = std::env::args().nth(1).ok_or("usage: lock HOST:PORT,HOST:PORT,...")?;
-    let endpoints = nodes.split(',').map(Endpoint::parse).collect::<Result<Vec<_>, _>>()?;
-    let options = Options::new(endpoints);
-    let ttl = Duration::from_secs(1);
+    let take_lock = async |worker: &str| {
+        let client = AsyncClient::connect(&nodes).await?;
+        client.lock("storage", worker, Duration::from_secs(1)).await
+    };
     let mut storage = FencedStorage::default();
 
-    let mut first = Lock::enqueue(options.clone(), b"storage", b"first", ttl)?;
-    assert!(first.acquire(Duration::from_secs(10))?);
+    // Each worker has a runtime that runs only inside `block_on`, and is paused otherwise.
+    let first_worker = Builder::new_current_thread().enable_all().build()?;
+    let first = first_worker.block_on(take_lock("first"))?;
     println!("the first worker has the lock, token {}, and is paused", first.token());
 
-    let mut second = Lock::enqueue(options, b"storage", b"second", ttl)?;
-    while !second.acquire(Duration::from_secs(1))? {
-        thread::yield_now();
-    }
+    let second_worker = Builder::new_current_thread().enable_all().build()?;
+    let second = second_worker.block_on(take_lock("second"))?;
     storage.write(second.token(), "by the second")?;
     println!("the second worker has the lock, token {}, and has written", second.token());
 
     let write_error = storage.write(first.token(), "by the first").expect_err("the token is stale");
     println!("the first worker resumes, and its write is rejected: {write_error}");
-    let renewal_error = first.renew().expect_err("the session has expired");
-    assert!(renewal_error.is_session_ended());
+    assert!(first.is_lost());
     assert_eq!(storage.content, "by the second");
-    second.release()?;
-    Ok(())
+    Ok(second_worker.block_on(second.release())?)
 }

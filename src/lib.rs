@@ -3,21 +3,44 @@
 //!
 //! # Use the key-value store
 //!
-//! A [`client::Client`] finds the leader and follows leader changes. A call either succeeds, is
+//! A [`client::Client`] finds the leader and follows leader changes. Each write takes effect exactly
+//! once, even through a failover. If the cluster stays unavailable, a call is
 //! [rejected](client::ClientError::Refused) without effect, or has an
 //! [unknown](client::ClientError::Unknown) outcome.
 //!
 //! ```
 //! # use raft_test_cluster::lone_node;
-//! use raft_node::client::{Client, Endpoint, Options};
+//! use raft_node::client::Client;
 //!
-//! let node = Endpoint::parse("127.0.0.1:3111")?;
-//! # let node = Endpoint::parse(&lone_node::start().0.to_string())?;
-//! let mut client = Client::new(Options::new(vec![node]));
+//! let nodes = "10.0.0.1:3111,10.0.0.2:3111,10.0.0.3:3111";
+//! # let nodes = lone_node::start().0.to_string();
+//! let mut client = Client::connect(nodes)?;
 //! client.put(b"greeting", b"hello")?;
 //! let greeting = client.get_one(b"greeting")?.answer.expect("it was just written");
 //! assert_eq!(greeting.value, b"hello");
 //! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! With the feature `tokio`, `client::AsyncClient` has the same calls, and watches, locks and keys
+//! that live as long as their guard:
+//!
+//! ```
+//! # use raft_test_cluster::lone_node;
+//! use raft_node::client::{AsyncClient, WatchStart};
+//!
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let (nodes, ttl) = (lone_node::start().0.to_string(), std::time::Duration::from_secs(10));
+//! let client = AsyncClient::connect(nodes).await?;
+//! let registration = client.put_ephemeral("services/web-1", "10.0.0.7:80", ttl).await?;
+//! let lock = client.lock("migration", "web-1", ttl).await?;
+//! let mut services = client.watch("services/", WatchStart::CurrentValues).await?;
+//! while let Some(update) = services.next().await {
+//!     println!("{:?}", update?);
+//! #   break;
+//! }
+//! # Ok(())
+//! # }
 //! ```
 //!
 //! # Replicate your own state

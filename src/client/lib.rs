@@ -21,17 +21,21 @@ mod clock;
 pub mod compat;
 mod connection;
 mod dispatcher;
+mod lock_queue;
 mod options;
 mod request;
 mod routing;
 pub mod rules;
 mod session;
+mod setup;
 #[cfg(feature = "tls")]
 pub mod tls;
 mod values;
 
 #[cfg(feature = "tokio")]
-pub use asynchronous::AsyncClient;
+pub use asynchronous::{
+    AsyncClient, AsyncPages, AsyncWatch, IntoKeyRange, KeyGuard, LockGuard, WatchStart, WatchUpdate,
+};
 #[cfg(feature = "tokio")]
 pub use asynchronous::{RemainingParts, SequenceGuard};
 #[cfg(feature = "tls")]
@@ -62,6 +66,7 @@ pub use routing::endpoint::{Endpoint, EndpointError};
 pub use routing::leader_probe::{LeaderInfo, LeaderProbe};
 #[doc(hidden)]
 pub use rules::*;
+pub use setup::IntoClientSetup;
 pub use values::{
     CommandResult, EventDetails, IncrementResult, KeyDetails, KeyEvent, KeyEventKind, KeyExpiry,
     Page, Record, SequenceOutcome, StepResult, SwapResult, TransactionResult, Value, WatchBatch,

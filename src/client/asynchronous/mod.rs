@@ -9,36 +9,46 @@
 //!
 //! All waits of a call count against one deadline.
 
+mod connect;
+mod custom_machine;
+mod key_guard;
+mod lock;
+mod one_write;
+mod pages;
 mod remaining_parts;
 mod sequence_window;
 mod session_open;
 mod task;
+mod watch;
+mod watch_feed;
 
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
 #[cfg(feature = "history")]
 use raft_model::Index;
-use raft_model::{NodeId, Term, Time};
+use raft_model::{NodeId, Time};
 use raft_state::kv::{
     Command, ExpectedState, ExpiryPolicy, Operation, Query, Response, Scan, SessionHeader,
     Transaction,
 };
-#[cfg(feature = "serde")]
-use raft_state::machine::SerdeMachine;
 use raft_wire::ReplyBody;
+use tokio::runtime::Handle;
 use tokio::sync::{RwLock, mpsc, oneshot};
 
+use self::connect::{ping_periodically, runtime_stopped_error};
+pub use self::key_guard::KeyGuard;
+pub use self::lock::LockGuard;
+use self::one_write::SentWrite;
+pub use self::pages::AsyncPages;
 pub use self::remaining_parts::RemainingParts;
 pub use self::sequence_window::SequenceGuard;
 use self::sequence_window::SequenceWindow;
 use self::task::{Job, MAX_PENDING_REQUESTS, Responder};
-use super::blocking::custom_machine::decode_reply_bytes;
-#[cfg(feature = "serde")]
-use super::blocking::custom_machine::{from_cbor, to_cbor};
+pub use self::watch::{AsyncWatch, IntoKeyRange, WatchStart, WatchUpdate};
 #[cfg(feature = "history")]
 use super::blocking::history::{HistoryCollector, KeyHistory, ValueAt, value_at};
 use super::blocking::keys::{
@@ -46,7 +56,8 @@ use super::blocking::keys::{
 };
 use super::blocking::sessions::{extract_closed, extract_opened};
 use super::clock::Clock;
-use super::dispatcher::Dispatcher;
+use super::dispatcher::{Dispatcher, SharedEndpoints};
+use super::request::arguments::{check_operation, check_query};
 use super::request::outcome::response_decoder;
 use super::request::rejection::held_back_reason;
 use super::session::reopen::{ReopenState, SessionDependency, is_orphaned_write};
@@ -58,46 +69,69 @@ use super::{
 /// The `max_buffered_bytes` value that buffers the whole response, regardless of its size.
 const NO_BUFFER_LIMIT: usize = usize::MAX;
 
-/// An async client for tokio, with the same calls and outcomes as [`Client`](super::Client).
-/// Requires the `tokio` feature.
+/// An async client for tokio, with the same outcomes as [`Client`](super::Client). Requires the
+/// `tokio` feature, and a runtime with I/O and time enabled.
 ///
 /// Clones are cheap, and share one connection and one session. Their requests run concurrently and
-/// may take effect in any order. Every call completes within [`Options::timeout`].
+/// may take effect in any order. Every request completes within [`Options::timeout`].
 ///
 /// You can drop a future at any time. That is equivalent to [`ClientError::Unknown`]: the write
 /// takes effect at most once, possibly after later calls.
 ///
 /// ```
 /// # use raft_test_cluster::lone_node;
-/// use raft_node::client::{AsyncClient, Endpoint, Options};
+/// use raft_node::client::AsyncClient;
 ///
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// let endpoint = Endpoint::parse("127.0.0.1:3111")?;
-/// # let endpoint = Endpoint::parse(&lone_node::start().0.to_string())?;
-/// let client = AsyncClient::new(Options::new(vec![endpoint]));
-/// // Opening a session replaces any other with this name, so each process needs its own.
-/// client.open_session(b"web-1").await?;
+/// let nodes = "10.0.0.1:3111,10.0.0.2:3111,10.0.0.3:3111";
+/// # let nodes = lone_node::start().0.to_string();
+/// let client = AsyncClient::connect(nodes).await?;
 /// let clone = client.clone();
 /// let task = tokio::spawn(async move { clone.increment(b"visits", 1).await });
 /// client.increment(b"visits", 1).await?;
 /// task.await??;
 /// assert_eq!(client.get_one(b"visits").await?.answer.expect("it was written").value, b"2");
-/// client.close_session().await?;
 /// # Ok(())
 /// # }
 /// ```
 #[derive(Clone, Debug)]
-pub struct AsyncClient(Arc<ClientInner>);
+pub struct AsyncClient {
+    inner: Arc<ClientInner>,
+    /// `Some` for a client from [`AsyncClient::for_one_write`].
+    one_write: Option<Arc<tokio::sync::Mutex<Option<SentWrite>>>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum ClientMode {
+    /// The client tries the given node first, if any.
+    Plain(Option<NodeId>),
+    /// The client manages a session, and follows membership changes.
+    Managed,
+}
+
+/// Builds a write with the given session header.
+trait MakeRequest: Fn(Option<SessionHeader<'_>>) -> Result<ClientRequest, ClientError> {}
+
+impl<F: Fn(Option<SessionHeader<'_>>) -> Result<ClientRequest, ClientError>> MakeRequest for F {}
 
 /// The state shared by all clones of a client.
 #[derive(Debug)]
 struct ClientInner {
-    options: Options,
+    /// Its credentials have the client's binding to a cluster.
+    setup: ClientSetup,
+    mode: ClientMode,
+    /// `Some` if the client follows membership changes.
+    endpoints: Option<SharedEndpoints>,
+    runtime: Handle,
     clock: Clock,
     /// The queue to the connection task, which exits after this sender is dropped.
     job_tx: mpsc::Sender<Job>,
-    /// The open session, if there is one.
+    /// The client that renews keys and locks, while there are any.
+    keeper_client: Mutex<Weak<ClientInner>>,
+    /// The session for writes if the application has opened none. It is locked like `session`.
+    managed_session: Arc<RwLock<Option<Arc<SequenceWindow>>>>,
+    /// The session that the application has opened, if any.
     ///
     /// The write lock is held while a session is being opened. Otherwise two tasks could open the
     /// same session, and both would start at sequence number 1. A mutex would make the writes of
@@ -106,8 +140,8 @@ struct ClientInner {
 }
 
 impl AsyncClient {
-    /// Creates a client, which connects on its first request. A task on the current runtime serves
-    /// it until all clones are dropped and their requests have completed.
+    /// Creates a client without a session, which connects on its first request. Its writes aren't
+    /// retried after a lost response, so most programs want [`AsyncClient::connect`].
     ///
     /// # Panics
     ///
@@ -127,104 +161,67 @@ impl AsyncClient {
     /// Like [`AsyncClient::from_setup`], but tries the node `preferred` first.
     #[doc(hidden)]
     pub fn with_preferred_node(setup: ClientSetup, preferred: Option<NodeId>) -> AsyncClient {
-        let mut dispatcher =
-            Dispatcher::new(setup.options.clone(), setup.handshake_options(), rand::random());
-        if let Some(endpoint) = preferred.and_then(|node| setup.options.find_endpoint(node)) {
+        AsyncClient::spawn(setup, ClientMode::Plain(preferred), Handle::current())
+    }
+
+    /// Starts the task, which runs until all clones are dropped and their requests have completed.
+    fn spawn(setup: ClientSetup, mode: ClientMode, runtime: Handle) -> AsyncClient {
+        let handshake = setup.handshake_options();
+        let setup = setup.options.with_auth(handshake.auth());
+        let mut dispatcher = Dispatcher::new(setup.options.clone(), handshake, rand::random());
+        dispatcher.can_strand_writes = true;
+        if let ClientMode::Plain(Some(node)) = mode
+            && let Some(endpoint) = setup.options.find_endpoint(node)
+        {
             dispatcher.prefer_endpoint(endpoint);
         }
+        let endpoints =
+            (mode == ClientMode::Managed).then(|| dispatcher.follow_members()).flatten();
         let (job_tx, job_rx) = mpsc::channel(MAX_PENDING_REQUESTS);
         let clock = Clock::start();
-        tokio::spawn(task::serve(dispatcher, job_rx, clock));
-        let session = RwLock::new(None);
-        AsyncClient(Arc::new(ClientInner { options: setup.options, clock, job_tx, session }))
+        runtime.spawn(task::serve(dispatcher, job_rx, clock));
+        let inner = Arc::new(ClientInner {
+            setup,
+            mode,
+            endpoints,
+            runtime,
+            clock,
+            job_tx,
+            keeper_client: Mutex::default(),
+            managed_session: Arc::default(),
+            session: RwLock::default(),
+        });
+        if inner.endpoints.is_some() {
+            inner.runtime.spawn(ping_periodically(Arc::downgrade(&inner)));
+        }
+        AsyncClient { inner, one_write: None }
+    }
+
+    /// Creates another client of the same cluster.
+    fn with_new_connection(&self, mode: ClientMode) -> AsyncClient {
+        AsyncClient::spawn(self.current_setup(), mode, self.inner.runtime.clone())
+    }
+
+    /// The client's setup, including the members that it has learned of.
+    fn current_setup(&self) -> ClientSetup {
+        let mut setup = self.inner.setup.clone();
+        if let Some(endpoints) = &self.inner.endpoints {
+            setup.options.endpoints = endpoints.get();
+        }
+        setup
+    }
+
+    /// The endpoints that the client knows now.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn endpoints(&self) -> Vec<crate::Endpoint> {
+        self.current_setup().options.endpoints
     }
 
     /// The options that the client was created with.
     #[must_use]
     pub fn options(&self) -> &Options {
-        &self.0.options
-    }
-
-    /// Applies a command to the cluster's state machine `M`, as
-    /// [`Client::propose`](super::Client::propose) does.
-    #[cfg(feature = "serde")]
-    pub async fn propose<M: SerdeMachine>(
-        &self,
-        command: &M::Command,
-    ) -> Result<WriteResponse<M::Reply>, ClientError> {
-        let command = to_cbor(command)?;
-        let reply = self
-            .write(SessionDependency::None, |session| {
-                ClientRequest::propose(session, M::NAME, &command)
-            })
-            .await?;
-        WriteResponse::decode(reply, from_cbor)
-    }
-
-    /// Queries the cluster's state machine `M`, with the configured consistency level.
-    #[cfg(feature = "serde")]
-    pub async fn query<M: SerdeMachine>(
-        &self,
-        query: &M::Query,
-    ) -> Result<ReadResponse<M::Answer>, ClientError> {
-        let request =
-            ClientRequest::query_bytes(M::NAME, &to_cbor(query)?, self.options().consistency)?;
-        ReadResponse::decode(self.execute(request).await?, from_cbor)
-    }
-
-    /// Like `propose`, for the state machine named `machine`, which has its own encoding.
-    pub async fn propose_bytes(
-        &self,
-        machine: &str,
-        command: &[u8],
-    ) -> Result<WriteResponse<Vec<u8>>, ClientError> {
-        let reply = self
-            .write(SessionDependency::Opaque, |session| {
-                ClientRequest::propose(session, machine, command)
-            })
-            .await?;
-        WriteResponse::decode(reply, decode_reply_bytes)
-    }
-
-    /// See [`Client::propose_bytes_in_term`](super::Client::propose_bytes_in_term).
-    pub async fn propose_bytes_in_term(
-        &self,
-        term: Term,
-        machine: &str,
-        command: &[u8],
-    ) -> Result<WriteResponse<Vec<u8>>, ClientError> {
-        let reply = self
-            .write(SessionDependency::Opaque, |session| {
-                ClientRequest::propose_in_term(term, session, machine, command)
-            })
-            .await?;
-        WriteResponse::decode(reply, decode_reply_bytes)
-    }
-
-    /// Like `propose_bytes_in_term`, for the state machine `M`.
-    #[cfg(feature = "serde")]
-    pub async fn propose_in_term<M: SerdeMachine>(
-        &self,
-        term: Term,
-        command: &M::Command,
-    ) -> Result<WriteResponse<M::Reply>, ClientError> {
-        let command = to_cbor(command)?;
-        let reply = self
-            .write(SessionDependency::None, |session| {
-                ClientRequest::propose_in_term(term, session, M::NAME, &command)
-            })
-            .await?;
-        WriteResponse::decode(reply, from_cbor)
-    }
-
-    /// Like `query`, for a state machine with its own encoding.
-    pub async fn query_bytes(
-        &self,
-        machine: &str,
-        query: &[u8],
-    ) -> Result<ReadResponse<Vec<u8>>, ClientError> {
-        let request = ClientRequest::query_bytes(machine, query, self.options().consistency)?;
-        ReadResponse::decode(self.execute(request).await?, decode_reply_bytes)
+        &self.inner.setup.options
     }
 
     /// Reads one key. The result is `None` if the key doesn't exist.
@@ -235,7 +232,11 @@ impl AsyncClient {
         .await
     }
 
-    /// Reads several keys at one index, as [`Client::get`](super::Client::get) does.
+    /// Reads several keys at a single index.
+    ///
+    /// **The result may be shorter than `keys`.** It covers as many keys as fit into one reply of
+    /// about 1 MiB, and at least one. Compare the lengths, and read the remaining keys with another
+    /// call.
     pub async fn get(
         &self,
         keys: &[&[u8]],
@@ -244,7 +245,7 @@ impl AsyncClient {
         self.query_store(&query, |response| extract_values(response, keys.len())).await
     }
 
-    /// Reads one page of keys.
+    /// Reads one page of keys. [`AsyncClient::pages`] reads all of them, at a single index.
     pub async fn scan(&self, scan: &Scan<'_>) -> Result<ReadResponse<Page>, ClientError> {
         self.query_store(&Query::Scan(*scan), Page::from_response).await
     }
@@ -354,7 +355,7 @@ impl AsyncClient {
         timeout: Option<Duration>,
     ) -> Result<(), ClientError> {
         let deadline = self.deadline();
-        let mut open_session = self.with_deadline(deadline, self.0.session.write()).await?;
+        let mut open_session = self.with_deadline(deadline, self.inner.session.write()).await?;
         let session = self.open_new_session(name, timeout, deadline).await?;
         let reopen_state = ReopenState::for_session(&session);
         *open_session = Some(Arc::new(SequenceWindow::new(session, reopen_state)));
@@ -370,7 +371,7 @@ impl AsyncClient {
     /// gone. After any other error you can retry.
     pub async fn keep_session_alive(&self) -> Result<(), ClientError> {
         let deadline = self.deadline();
-        let open_session = self.with_deadline(deadline, self.0.session.read()).await?.clone();
+        let open_session = self.with_deadline(deadline, self.inner.session.read()).await?.clone();
         let Some(window) = open_session else { return Ok(()) };
         window.reopen_state().disable();
         // Opening a session again renews it.
@@ -387,7 +388,7 @@ impl AsyncClient {
     /// If this fails, the session may still be open, and you can call this again.
     pub async fn close_session(&self) -> Result<(), ClientError> {
         let deadline = self.deadline();
-        let mut open_session = self.with_deadline(deadline, self.0.session.write()).await?;
+        let mut open_session = self.with_deadline(deadline, self.inner.session.write()).await?;
         let Some(window) = &*open_session else { return Ok(()) };
         let reply = self.execute_with_deadline(window.session.close()?, deadline).await?;
         WriteResponse::decode(reply, response_decoder(extract_closed))?;
@@ -402,6 +403,7 @@ impl AsyncClient {
         query: &Query<'_>,
         extract: impl FnOnce(&Response<'_>) -> Option<T>,
     ) -> Result<ReadResponse<T>, ClientError> {
+        check_query(query)?;
         let request = ClientRequest::query(query, self.options().consistency)?;
         ReadResponse::decode(self.execute(request).await?, response_decoder(extract))
     }
@@ -412,6 +414,7 @@ impl AsyncClient {
         operation: Operation<'_>,
         extract: fn(&Response<'_>) -> Option<T>,
     ) -> Result<WriteResponse<T>, ClientError> {
+        check_operation(&operation)?;
         let dependency = SessionDependency::from_operation(&operation);
         let reply = self
             .write(dependency, |session| {
@@ -426,11 +429,19 @@ impl AsyncClient {
     async fn write(
         &self,
         dependency: SessionDependency,
-        make_request: impl Fn(Option<SessionHeader<'_>>) -> Result<ClientRequest, ClientError>,
+        make_request: impl MakeRequest,
     ) -> Result<ReplyBody, ClientError> {
         let deadline = self.deadline();
-        let open_session = self.with_deadline(deadline, self.0.session.read()).await?.clone();
+        if let Some(slot) = &self.one_write {
+            dependency.check_without_session()?;
+            return Box::pin(self.write_once(slot, &make_request, deadline)).await;
+        }
+        let open_session = self.with_deadline(deadline, self.inner.session.read()).await?.clone();
         let Some(window) = open_session else {
+            dependency.check_without_session()?;
+            if self.inner.mode == ClientMode::Managed {
+                return self.write_managed(&make_request, deadline).await;
+            }
             return self.execute_with_deadline(make_request(None)?, deadline).await;
         };
         let error = match self.write_in_session(&window, dependency, &make_request, deadline).await
@@ -449,13 +460,14 @@ impl AsyncClient {
         &self,
         window: &Arc<SequenceWindow>,
         dependency: SessionDependency,
-        make_request: &impl Fn(Option<SessionHeader<'_>>) -> Result<ClientRequest, ClientError>,
+        make_request: &impl MakeRequest,
         deadline: Time,
     ) -> Result<ReplyBody, ClientError> {
         let guard = self.wait_for_earlier_writes(deadline, Arc::clone(window).acquire()).await?;
         let request = make_request(Some(guard.session_header()))?;
         window.reopen_state().add_dependency(dependency);
-        let (reply, _) = self.submit(request, Some(guard), deadline, NO_BUFFER_LIMIT).await?;
+        let (reply, _) =
+            self.submit(request, Some(Arc::new(guard)), deadline, NO_BUFFER_LIMIT).await?;
         Ok(reply)
     }
 
@@ -470,7 +482,7 @@ impl AsyncClient {
         seq: &mut Option<SequenceGuard>,
         timeout: Duration,
     ) -> Result<ReplyBody, ClientError> {
-        let deadline = self.0.clock.now() + timeout;
+        let deadline = self.inner.clock.now() + timeout;
         // The number of an earlier attempt would keep the window from advancing.
         *seq = None;
         *seq = self.wait_for_earlier_writes(deadline, self.acquire_seq()).await?;
@@ -485,14 +497,14 @@ impl AsyncClient {
         deadline: Time,
         acquire: impl Future<Output = T>,
     ) -> Result<T, ClientError> {
-        let now = self.0.clock.now();
+        let now = self.inner.clock.now();
         let acquired = self.with_deadline(now + deadline.since(now) / 2, acquire).await;
         acquired.map_err(|_| ClientError::rejected(held_back_reason(), Vec::new()))
     }
 
     /// Acquires the next sequence number. Returns `None` if no session is open.
     async fn acquire_seq(&self) -> Option<SequenceGuard> {
-        let window = self.0.session.read().await.clone()?;
+        let window = self.inner.session.read().await.clone()?;
         Some(window.acquire().await)
     }
 
@@ -529,7 +541,7 @@ impl AsyncClient {
     async fn submit(
         &self,
         request: ClientRequest,
-        seq: Option<SequenceGuard>,
+        seq: Option<Arc<SequenceGuard>>,
         deadline: Time,
         max_buffered_bytes: usize,
     ) -> Result<(ReplyBody, RemainingParts), ClientError> {
@@ -537,7 +549,7 @@ impl AsyncClient {
         let (result_tx, result_rx) = oneshot::channel();
         let responder = Responder { result_tx, seq };
         let job = Job { request, deadline, max_buffered_bytes, responder };
-        let is_queued = self.with_deadline(deadline, self.0.job_tx.send(job)).await?.is_ok();
+        let is_queued = self.with_deadline(deadline, self.inner.job_tx.send(job)).await?.is_ok();
         match result_rx.await {
             Ok(result) => result,
             // The task has dropped the job, which happens only when its runtime shuts down.
@@ -546,13 +558,13 @@ impl AsyncClient {
                 Err(ClientError::unknown(UnknownOutcomeReason::Node(text.to_owned()), Vec::new()))
             }
             // The task is gone here too, but the request never reached it or is read-only.
-            Err(_) => Err(ClientError::rejected(RejectionReason::CannotConnect, Vec::new())),
+            Err(_) => Err(runtime_stopped_error()),
         }
     }
 
     /// The deadline of a call that starts now.
     fn deadline(&self) -> Time {
-        self.0.clock.now() + self.options().timeout
+        self.inner.clock.now() + self.options().timeout
     }
 
     /// Awaits a prerequisite for sending a request. If the deadline passes first, the request is
@@ -568,7 +580,7 @@ impl AsyncClient {
         if let Poll::Ready(output) = first_poll {
             return Ok(output);
         }
-        let remaining = deadline.since(self.0.clock.now());
+        let remaining = deadline.since(self.inner.clock.now());
         // The box keeps the timer from making every call's future larger.
         let result = Box::pin(tokio::time::timeout(remaining, future)).await;
         result.map_err(|_| {

@@ -43,7 +43,7 @@ impl RemainingParts {
         }
     }
 
-    async fn next_reply(&mut self) -> io::Result<ReplyBody> {
+    pub(super) async fn next_reply(&mut self) -> io::Result<ReplyBody> {
         let detached = self.detached.as_mut().ok_or(ErrorKind::UnexpectedEof)?;
         loop {
             match ReplyReader::until_blocked().read(&mut detached.connection) {

@@ -11,6 +11,7 @@ use raft_state::kv::{SESSION_WINDOW, SessionHeader};
 use tokio::sync::Semaphore;
 
 use crate::Session;
+use crate::session::managed::SessionFreshness;
 use crate::session::reopen::ReopenState;
 
 /// A session, with the sliding window of sequence numbers that may be in use concurrently.
@@ -22,6 +23,8 @@ pub(super) struct SequenceWindow {
     state: Mutex<WindowState>,
     /// What depends on the session, which decides whether it may be replaced automatically.
     reopen_state: Mutex<ReopenState>,
+    /// Only for a managed session.
+    freshness: Mutex<SessionFreshness>,
     /// The session that the client opened automatically after this one ended.
     pub(super) successor: OnceLock<Arc<SequenceWindow>>,
 }
@@ -61,12 +64,17 @@ impl SequenceWindow {
             permits: Semaphore::new(SESSION_WINDOW as usize),
             state,
             reopen_state: Mutex::new(reopen_state),
+            freshness: Mutex::default(),
             successor: OnceLock::new(),
         }
     }
 
     pub(super) fn reopen_state(&self) -> MutexGuard<'_, ReopenState> {
         self.reopen_state.lock().expect("the lock is never poisoned")
+    }
+
+    pub(super) fn freshness(&self) -> MutexGuard<'_, SessionFreshness> {
+        self.freshness.lock().expect("the lock is never poisoned")
     }
 
     pub(super) fn next_seq(&self) -> u64 {

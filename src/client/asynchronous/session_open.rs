@@ -9,6 +9,7 @@ use raft_state::kv::SessionState;
 use super::AsyncClient;
 use super::sequence_window::SequenceWindow;
 use crate::blocking::sessions::{extract_opened, extract_session_state};
+use crate::request::arguments::check_session_timeout;
 use crate::request::outcome::response_decoder;
 use crate::session::open::{is_nonce_unsupported, needs_later_time};
 use crate::session::reopen::ReopenState;
@@ -23,6 +24,7 @@ impl AsyncClient {
         timeout: Option<Duration>,
         deadline: Time,
     ) -> Result<Session, ClientError> {
+        check_session_timeout(timeout)?;
         loop {
             let opened_at = self.read_session_state(name, deadline).await?.log_time;
             let session = Session::new(name, opened_at).with_timeout(timeout);
@@ -40,7 +42,8 @@ impl AsyncClient {
         old_window: &Arc<SequenceWindow>,
         deadline: Time,
     ) -> Option<Arc<SequenceWindow>> {
-        let mut open_session = self.with_deadline(deadline, self.0.session.write()).await.ok()?;
+        let mut open_session =
+            self.with_deadline(deadline, self.inner.session.write()).await.ok()?;
         if !Arc::ptr_eq(open_session.as_ref()?, old_window) {
             // There is no successor if the application itself has replaced the session.
             return old_window.successor.get().cloned();

@@ -7,6 +7,7 @@
 use std::future::pending;
 use std::io::{self, Read, Write};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use raft_model::Time;
 use raft_wire::ReplyBody;
@@ -44,7 +45,7 @@ pub(super) struct Responder {
     pub(super) result_tx: oneshot::Sender<Result<(ReplyBody, RemainingParts), ClientError>>,
     /// The write's sequence number. Holding it here keeps it reserved until the request completes,
     /// even if the future is dropped.
-    pub(super) seq: Option<SequenceGuard>,
+    pub(super) seq: Option<Arc<SequenceGuard>>,
 }
 
 /// Processes jobs until all clients are dropped and no request is pending.
@@ -66,6 +67,9 @@ pub(super) async fn serve(
             dial_task = Some(spawn_blocking(move || {
                 dial(&target.address, clock.instant_at(target.deadline))
             }));
+        }
+        if let Some(stranded) = dispatcher.stranded.take() {
+            spawn_without_jobs(*stranded, clock);
         }
         deliver_outcomes(&mut dispatcher);
         let pending_count = dispatcher.pending_tags().len();
@@ -107,6 +111,12 @@ pub(super) async fn serve(
     }
 }
 
+/// Serves the requests that a dispatcher already has, on another task.
+fn spawn_without_jobs(dispatcher: Dispatcher<AsyncSocket, Responder>, clock: Clock) {
+    let (_, job_rx) = mpsc::channel(1);
+    tokio::spawn(serve(dispatcher, job_rx, clock));
+}
+
 fn deliver_outcomes(dispatcher: &mut Dispatcher<AsyncSocket, Responder>) {
     while let Some((responder, result)) = dispatcher.take_completed() {
         // A large response completes with its first part. The dispatcher then detaches the
@@ -140,7 +150,7 @@ pub(super) struct AsyncSocket {
 
 impl AsyncSocket {
     /// Wraps a connected stream, and returns it with its peer address.
-    fn new(stream: std::net::TcpStream) -> io::Result<(AsyncSocket, IpAddr)> {
+    pub(super) fn new(stream: std::net::TcpStream) -> io::Result<(AsyncSocket, IpAddr)> {
         stream.set_nonblocking(true)?;
         let peer_ip = stream.peer_addr()?.ip();
         Ok((AsyncSocket { stream: TcpStream::from_std(stream)?, is_write_blocked: false }, peer_ip))
@@ -150,7 +160,7 @@ impl AsyncSocket {
         self.stream.readable().await
     }
 
-    async fn ready(&self) -> io::Result<()> {
+    pub(super) async fn ready(&self) -> io::Result<()> {
         let mut interest = Interest::READABLE;
         if self.is_write_blocked {
             interest |= Interest::WRITABLE;

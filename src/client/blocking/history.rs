@@ -74,11 +74,10 @@ impl Client {
     ///
     /// ```
     /// # use raft_test_cluster::lone_node;
-    /// use raft_node::client::{Client, Endpoint, Options, ValueAt};
+    /// use raft_node::client::{Client, ValueAt};
     ///
-    /// let endpoint = Endpoint::parse("127.0.0.1:3111")?;
-    /// # let endpoint = Endpoint::parse(&lone_node::start().0.to_string())?;
-    /// let mut client = Client::new(Options::new(vec![endpoint]));
+    /// # let nodes = lone_node::start().0.to_string();
+    /// let mut client = Client::connect(nodes)?;
     /// let written = client.put(b"user:1", b"ann")?.id.index;
     /// client.delete(b"user:1")?;
     /// assert_eq!(client.history(b"user:1")?.answer.changes.len(), 2);

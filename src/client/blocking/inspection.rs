@@ -74,12 +74,11 @@ impl Client {
     ///
     /// ```
     /// # use raft_test_cluster::lone_node;
-    /// use raft_node::client::{Client, Endpoint, Options};
+    /// use raft_node::client::Client;
     /// use raft_node::kv::{Inspection, RangeQuery};
     ///
-    /// let endpoint = Endpoint::parse("127.0.0.1:3111")?;
-    /// # let endpoint = Endpoint::parse(&lone_node::start().0.to_string())?;
-    /// let mut client = Client::new(Options::new(vec![endpoint]));
+    /// # let nodes = lone_node::start().0.to_string();
+    /// let mut client = Client::connect(nodes)?;
     /// let written = client.put(b"user:1", b"ann")?.id;
     /// client.put(b"user:2", b"ben")?;
     /// let first = RangeQuery { limit: 1, is_counted: true, ..RangeQuery::new(b"user:", b"user;") };

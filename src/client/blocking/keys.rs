@@ -3,6 +3,7 @@
 
 use raft_state::kv::{ExpectedState, ExpiryPolicy, Operation, Query, Response, Scan, Transaction};
 
+use crate::request::arguments::check_operation;
 use crate::request::outcome::response_decoder;
 use crate::session::reopen::SessionDependency;
 use crate::values::TransactionResult;
@@ -48,22 +49,26 @@ impl Client {
         Ok(ReadResponse { read_index, log_time, heard_ago, answer: answer.pop().flatten() })
     }
 
-    /// Reads several keys at a single index. The result covers a prefix of `keys`: as many as fit
-    /// into one reply, and at least one.
+    /// Reads several keys at a single index.
+    ///
+    /// **The result may be shorter than `keys`.** It covers as many keys as fit into one reply of
+    /// about 1 MiB, and at least one. Compare the lengths, and read the remaining keys with another
+    /// call.
     pub fn get(&mut self, keys: &[&[u8]]) -> Result<ReadResponse<Vec<Option<Value>>>, ClientError> {
         self.query_store(&Query::Get { keys: keys.to_vec() }, |response| {
             extract_values(response, keys.len())
         })
     }
 
-    /// Reads one page of keys.
+    /// Reads one page of keys. [`Client::pages`] reads all of them, at a single index.
     pub fn scan(&mut self, scan: &Scan<'_>) -> Result<ReadResponse<Page>, ClientError> {
         self.query_store(&Query::Scan(*scan), Page::from_response)
     }
 
     /// Sets the value of a key that expires. Returns the key's new version.
     ///
-    /// With [`ExpiryPolicy::Session`] the key expires with the client's session, so one must be open.
+    /// With [`ExpiryPolicy::Session`] the key expires with the session of
+    /// [`Client::open_session`], so one must be open.
     pub fn put_with_expiry(
         &mut self,
         key: &[u8],
@@ -101,12 +106,11 @@ impl Client {
     ///
     /// ```
     /// # use raft_test_cluster::lone_node;
-    /// use raft_node::client::{Client, Endpoint, Options};
+    /// use raft_node::client::Client;
     /// use raft_node::kv::{Action, Condition, Operation, TransactionBuilder};
     ///
-    /// let endpoint = Endpoint::parse("127.0.0.1:3111")?;
-    /// # let endpoint = Endpoint::parse(&lone_node::start().0.to_string())?;
-    /// let mut client = Client::new(Options::new(vec![endpoint]));
+    /// # let nodes = lone_node::start().0.to_string();
+    /// let mut client = Client::connect(nodes)?;
     /// let mut builder = TransactionBuilder::default();
     /// builder.require(&Condition::absent(b"account:ann"));
     /// builder.then_do(&Action::Change(Operation::Put { key: b"account:ann", value: b"100" }));
@@ -133,12 +137,11 @@ impl Client {
     ///
     /// ```
     /// # use raft_test_cluster::lone_node;
-    /// use raft_node::client::{Client, Endpoint, Options};
+    /// use raft_node::client::Client;
     /// use raft_node::kv::{Action, CommandRejection, Operation, Response, TransactionBuilder};
     ///
-    /// let endpoint = Endpoint::parse("127.0.0.1:3111")?;
-    /// # let endpoint = Endpoint::parse(&lone_node::start().0.to_string())?;
-    /// let mut client = Client::new(Options::new(vec![endpoint]));
+    /// # let nodes = lone_node::start().0.to_string();
+    /// let mut client = Client::connect(nodes)?;
     /// let mut rejected = TransactionBuilder::default();
     /// rejected.then_do(&Action::Change(Operation::Put { key: b"name", value: b"ann" }));
     /// rejected.then_do(&Action::Change(Operation::Increment { key: b"name", by: 1 }));
@@ -174,6 +177,7 @@ impl Client {
         operation: Operation<'_>,
         extract: impl FnOnce(&Response<'_>) -> Option<T>,
     ) -> Result<WriteResponse<T>, ClientError> {
+        check_operation(&operation)?;
         let dependency = SessionDependency::from_operation(&operation);
         self.write_sequenced(
             dependency,

@@ -1,30 +1,16 @@
-//! Distributed locks and leader elections. Each client that wants a lock joins a queue as a
-//! *waiter*: it writes one key, which is attached to its session. The first waiter holds the lock.
+//! The blocking client's distributed locks and leader elections, on a [`LockQueue`].
 
-use std::collections::BTreeMap;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use raft_model::Index;
-use raft_state::kv::{
-    CommandRejection, Comparand, CompareOp, Condition, ExpiryPolicy, KeyRange, Scan, Settings,
-    TransactionBuilder,
-};
+use raft_state::kv::{ExpiryPolicy, KeyRange};
 use raft_wire::Consistency;
 
+use crate::lock_queue::{KeyTtl, LockQueue, NearestWaiter, lock_lost_error, renewal};
 use crate::{
     Client, ClientError, ClientSetup, Options, Record, RejectionReason, Watch, WatchError,
 };
-
-/// Separates the lock name from the waiter id in a waiter's key.
-const WAITER_INFIX: &[u8] = b"/lock-";
-
-/// The number of hexadecimal digits in a waiter id.
-const WAITER_ID_DIGITS: usize = 16;
-
-/// The maximum number of candidate waiter keys kept per scan. Usually the first candidate is a real
-/// waiter.
-const MAX_CANDIDATES: usize = 32;
 
 /// The delay before a waiter is checked again, if no node responded.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -33,7 +19,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 const MIN_RENEW_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A client's entry in the queue for a distributed lock. The client holds the lock when it is the
-/// first waiter.
+/// first waiter. In a tokio program, `AsyncClient::lock` is simpler, and shares the queue.
 ///
 /// The queue consists of the keys `NAME/lock-ID`, where the id has 16 hexadecimal digits and the
 /// session `lock-ID` is open. Other keys under the name are ignored. Waiters are ordered by when
@@ -73,13 +59,12 @@ const MIN_RENEW_TIMEOUT: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub struct Lock {
     client: Client,
-    /// The common prefix of all keys in the queue.
-    queue_prefix: Vec<u8>,
+    queue: LockQueue,
     /// This waiter's key.
     key: Vec<u8>,
     /// The fencing token: the index of the entry that wrote this waiter's key.
     token: Index,
-    ttl: Duration,
+    ttl: KeyTtl,
     alive_until: Instant,
     /// Reports when the preceding waiter is gone.
     predecessor_watch: Option<Watch>,
@@ -110,21 +95,19 @@ impl Lock {
         ttl: Duration,
     ) -> Result<Lock, ClientError> {
         let ClientSetup { options, auth } = setup;
-        let ttl = ttl.min(Settings::default().session_timeout);
+        let ttl = KeyTtl::new(ttl);
         // A call that takes longer than the session's TTL is useless.
-        let (total_timeout, request_timeout) = (options.timeout, options.timeout.min(ttl / 3));
+        let (total_timeout, request_timeout) = (options.timeout, options.timeout.min(ttl.0 / 3));
         let consistency = Consistency::Linearizable;
         let mut client = Client::from_setup(
             Options { timeout: request_timeout, consistency, ..options }.with_auth(&auth),
         );
-        let waiter_id = format!("{:0WAITER_ID_DIGITS$x}", rand::random::<u64>());
-        let session_name = format!("lock-{waiter_id}");
-        let queue_prefix = [name, WAITER_INFIX].concat();
-        let key = [&queue_prefix[..], waiter_id.as_bytes()].concat();
+        let queue = LockQueue::new(name);
+        let (key, session_name) = queue.new_waiter();
         let mut sent_at = Instant::now();
         // Reserve a quarter of the timeout for the cleanup below.
         let put_result = client.with_time_limit(total_timeout / 4 * 3, |client| {
-            open_waiter_session(client, session_name.as_bytes(), ttl)?;
+            open_waiter_session(client, &session_name, ttl.0)?;
             sent_at = Instant::now();
             client.put_with_expiry(&key, value, ExpiryPolicy::Session)
         });
@@ -132,13 +115,16 @@ impl Lock {
             // The key may exist or may still be created, and nothing else would release it.
             let _ = client.with_time_limit(total_timeout / 4, Client::close_session);
         }
-        let (token, alive_until) = (put_result?.id.index, sent_at + with_drift_margin(ttl));
+        let (token, alive_until) = (put_result?.id.index, ttl.alive_until(sent_at));
         let predecessor_watch = None;
-        Ok(Lock { client, queue_prefix, key, token, ttl, alive_until, predecessor_watch })
+        Ok(Lock { client, queue, key, token, ttl, alive_until, predecessor_watch })
     }
 
     /// Waits up to `max_wait` for the lock, renewing the waiter in the meantime. Returns whether
     /// the client holds the lock.
+    ///
+    /// **Check the result.** `lock.acquire(wait)?;` compiles, and goes on without the lock if the
+    /// time runs out.
     ///
     /// # Errors
     ///
@@ -154,17 +140,17 @@ impl Lock {
             // Renew first, because the remaining steps can be slow when nodes fail.
             self.renew_if_needed()?;
             if self.predecessor_watch.is_none() {
-                let Some((predecessor, read_index)) = self.find_predecessor()? else {
-                    return Ok(true);
-                };
+                let NearestWaiter { record, read_index } =
+                    find_nearest_waiter(&mut self.client, &self.queue, Some(self.token))?;
+                let Some(predecessor) = record else { return Ok(true) };
                 if remaining().is_zero() {
                     return Ok(false);
                 }
                 self.renew_if_needed()?;
-                self.predecessor_watch = self.watch_predecessor(&predecessor, read_index)?;
+                self.predecessor_watch = self.watch_predecessor(&predecessor.key, read_index)?;
             }
             let remaining = remaining();
-            let wait_time = remaining.min(self.ttl / 4);
+            let wait_time = remaining.min(self.ttl.0 / 4);
             match self.predecessor_watch.as_mut().map(|watch| watch.next(wait_time)) {
                 Some(Ok(None)) if remaining.is_zero() => return Ok(false),
                 Some(Ok(None)) => {}
@@ -220,16 +206,12 @@ impl Lock {
         } else {
             (remaining / 2).max(MIN_RENEW_TIMEOUT)
         };
-        // Any command in a session keeps it alive. This one also checks that the key wasn't
-        // changed.
-        let mut builder = TransactionBuilder::default();
-        let operand = Comparand::ModIndex(self.token);
-        builder.require(&Condition { key: &self.key, sign: CompareOp::Equal, operand });
+        let builder = renewal(&self.key, self.token);
         let check = builder.transaction().expect("the key was written, so it can be compared");
         if !self.client.with_time_limit(timeout, |client| client.transact(&check))?.answer.matched {
             return Err(lock_lost_error());
         }
-        self.alive_until = sent_at + with_drift_margin(self.ttl);
+        self.alive_until = self.ttl.alive_until(sent_at);
         Ok(())
     }
 
@@ -243,8 +225,7 @@ impl Lock {
     /// Whether it is time to call [`Lock::renew`], which is after a third of the time until expiry.
     #[must_use]
     pub fn needs_renewal(&self) -> bool {
-        self.alive_until.saturating_duration_since(Instant::now())
-            < with_drift_margin(self.ttl) * 2 / 3
+        self.ttl.until_renewal(self.alive_until).is_zero()
     }
 
     /// The time until which the waiter is guaranteed to exist, by this host's clock, unless that
@@ -269,21 +250,6 @@ impl Lock {
     /// Leaves the queue. If the client holds the lock, the next one in the queue gets it.
     pub fn release(mut self) -> Result<(), ClientError> {
         self.client.close_session()
-    }
-
-    /// Returns the key of the preceding waiter, and the index at which it was read.
-    fn find_predecessor(&mut self) -> Result<Option<(Vec<u8>, Index)>, ClientError> {
-        let (token, mut is_queued) = (self.token, false);
-        let (predecessor, read_index) =
-            find_nearest_waiter(&mut self.client, &self.queue_prefix, |index| {
-                is_queued |= index == token;
-                token.0.checked_sub(index.0)
-            })?;
-        if is_queued {
-            Ok(predecessor.map(|record| (record.key, read_index)))
-        } else {
-            Err(lock_lost_error())
-        }
     }
 }
 
@@ -370,88 +336,23 @@ impl LockWaiter {
 /// Reads the holder of the lock `name`: its key, with the value passed to [`Lock::enqueue`]. The
 /// fencing token is the key's [`mod_index`](Record::mod_index).
 pub fn holder(client: &mut Client, name: &[u8]) -> Result<Option<Record>, ClientError> {
-    let queue_prefix = [name, WAITER_INFIX].concat();
-    Ok(find_nearest_waiter(client, &queue_prefix, |index| Some(index.0))?.0)
+    Ok(find_nearest_waiter(client, &LockQueue::new(name), None)?.record)
 }
 
-/// Finds the waiter with the smallest positive `distance`, and the index at which it was read.
-/// `distance` receives the index of the entry that wrote a waiter's key, and returns `None` to
-/// ignore that waiter.
 fn find_nearest_waiter(
     client: &mut Client,
-    queue_prefix: &[u8],
-    mut distance: impl FnMut(Index) -> Option<u64>,
-) -> Result<(Option<Record>, Index), ClientError> {
-    // The candidates up to this distance have turned out not to be waiters.
-    let mut skipped_distance = 0;
+    queue: &LockQueue,
+    before: Option<Index>,
+) -> Result<NearestWaiter, ClientError> {
+    let mut search = queue.search(before, client.options().consistency);
     client.with_shared_deadline(|client| {
         loop {
-            // Keyed by distance. Distances are unique, because each waiter's key was written by a
-            // different entry.
-            let mut candidates = BTreeMap::new();
-            let read_index = for_each_waiter(client, queue_prefix, |record| {
-                let distance =
-                    distance(record.mod_index).filter(|distance| *distance > skipped_distance);
-                candidates.extend(distance.map(|distance| (distance, record)));
-                if candidates.len() > MAX_CANDIDATES {
-                    candidates.pop_last();
-                }
-            })?;
-            if candidates.is_empty() {
-                return Ok((None, read_index));
-            }
-            for (distance, record) in candidates {
-                let session = waiter_session_name(queue_prefix, &record.key)
-                    .expect("candidates are well-formed waiter keys");
-                if client.session_state(session)?.answer.is_some_and(|state| !state.is_closed()) {
-                    return Ok((Some(record), read_index));
-                }
-                // The key only looks like a waiter, for example because it was imported, or the
-                // waiter has left in the meantime.
-                skipped_distance = distance;
+            let nearest = search.handle_reply(client.execute(search.next_request()?)?);
+            if let Some(nearest) = client.disconnect_if_unreadable(nearest)? {
+                return Ok(nearest);
             }
         }
     })
-}
-
-/// Returns the name of the waiter's session, which has the same id as its key. Returns `None` if
-/// `key` isn't a well-formed waiter key.
-fn waiter_session_name<'a>(queue_prefix: &[u8], key: &'a [u8]) -> Option<&'a [u8]> {
-    let waiter_id = key.strip_prefix(queue_prefix)?;
-    let is_hex_digit = |byte: &u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
-    let is_well_formed = waiter_id.len() == WAITER_ID_DIGITS && waiter_id.iter().all(is_hex_digit);
-    let slash_index = queue_prefix.len() - WAITER_INFIX.len();
-    is_well_formed.then(|| &key[slash_index + 1..])
-}
-
-/// Calls `visit` with every well-formed waiter key. Returns the index at which the first page was
-/// read. Waiters may come and go between pages, but a new one is always ordered after all existing
-/// ones.
-fn for_each_waiter(
-    client: &mut Client,
-    queue_prefix: &[u8],
-    mut visit: impl FnMut(Record),
-) -> Result<Index, ClientError> {
-    let (mut from, mut first_read_index) = (Vec::new(), None);
-    client.with_shared_deadline(|client| {
-        loop {
-            let page = client.scan(&Scan { prefix: queue_prefix, from: &from, ..Scan::ALL })?;
-            let first_read_index = *first_read_index.get_or_insert(page.read_index);
-            let records = page.answer.records.into_iter();
-            records
-                .filter(|record| waiter_session_name(queue_prefix, &record.key).is_some())
-                .for_each(&mut visit);
-            match page.answer.cursor {
-                Some(cursor) => from = cursor,
-                None => return Ok(first_read_index),
-            }
-        }
-    })
-}
-
-/// The error for a waiter that no longer exists.
-fn lock_lost_error() -> ClientError {
-    ClientError::rejected(RejectionReason::Store(CommandRejection::SessionForgotten), Vec::new())
 }
 
 fn time_until(deadline: Option<Instant>) -> Duration {
@@ -472,9 +373,4 @@ fn open_waiter_session(client: &mut Client, name: &[u8], ttl: Duration) -> Resul
             return result;
         }
     }
-}
-
-/// Returns 90% of `ttl`, to allow for clock drift.
-fn with_drift_margin(ttl: Duration) -> Duration {
-    ttl * 9 / 10
 }

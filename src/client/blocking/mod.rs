@@ -4,6 +4,7 @@
 //! calls `run_to_completion`, which alternates between `send` and `wait` until the request has an
 //! outcome.
 
+mod connect;
 pub(super) mod custom_machine;
 pub(super) mod download;
 #[cfg(feature = "history")]
@@ -33,12 +34,14 @@ use raft_wire::{
     StatusReply,
 };
 
+use self::connect::ManagedSession;
 use self::socket::DeadlineSocket;
 use super::clock::Clock;
 use super::connection::{Connection, ConnectionError};
 use super::dispatcher::Dispatcher;
 use super::options::SLOW_CALL_THRESHOLD;
 use super::request::ClientRequest;
+use super::request::arguments::check_query;
 use super::request::outcome::{UNEXPECTED_RESPONSE, response_decoder};
 use super::request::tracker::RequestTracker;
 use super::session::Sequencer;
@@ -68,11 +71,11 @@ const DIAL_POLL_INTERVAL: Duration = Duration::from_millis(5);
 ///
 /// ```
 /// # use raft_test_cluster::lone_node;
-/// use raft_node::client::{Client, ClientError, Endpoint, Options};
+/// use raft_node::client::{Client, ClientError};
 ///
-/// let endpoint = Endpoint::parse("127.0.0.1:3111")?;
-/// # let endpoint = Endpoint::parse(&lone_node::start().0.to_string())?;
-/// let mut client = Client::new(Options::new(vec![endpoint]));
+/// let nodes = "10.0.0.1:3111,10.0.0.2:3111,10.0.0.3:3111";
+/// # let nodes = lone_node::start().0.to_string();
+/// let mut client = Client::connect(nodes)?;
 /// match client.put(b"user:1", b"ann") {
 ///     Ok(response) => println!("version {}, entry {}", response.answer, response.id),
 ///     Err(ClientError::Refused(error)) => println!("nothing was changed: {error}"),
@@ -90,6 +93,8 @@ pub struct Client {
     pub(super) sequencer: Sequencer,
     /// Decides whether an expired session may be replaced automatically.
     pub(super) reopen_state: ReopenState,
+    /// `Some` for a client made by [`Client::connect`].
+    pub(super) managed_session: Option<ManagedSession>,
     /// When the last request succeeded, if it did. After a rejection, the node may close the
     /// connection.
     last_success_at: Option<Time>,
@@ -99,7 +104,8 @@ pub struct Client {
 }
 
 impl Client {
-    /// Creates a client, which connects when it sends its first request.
+    /// Creates a client without a session, which connects when it sends its first request. Its
+    /// writes aren't retried after a lost response, so most programs want [`Client::connect`].
     ///
     /// # Panics
     ///
@@ -121,13 +127,15 @@ impl Client {
             dispatcher: Dispatcher::new(setup.options, handshake, rand::random()),
             sequencer: Sequencer::default(),
             reopen_state: ReopenState::default(),
+            managed_session: None,
             last_success_at: None,
             shared_deadline: None,
             clock: Clock::start(),
         }
     }
 
-    /// The options that the client was created with.
+    /// The options that the client was created with. After [`Client::connect`], the endpoints
+    /// include the members that it has learned of.
     #[must_use]
     pub fn options(&self) -> &Options {
         &self.dispatcher.options
@@ -300,6 +308,13 @@ impl Client {
         make_request: impl Fn(&mut Sequencer) -> Result<ClientRequest, ClientError>,
         decode: impl FnOnce(&[u8]) -> Result<T, DecodeError>,
     ) -> Result<WriteResponse<T>, ClientError> {
+        if !self.sequencer.has_next_seq() {
+            dependency.check_without_session()?;
+            if self.managed_session.is_some() {
+                let reply = self.write_managed(make_request)?;
+                return self.disconnect_if_unreadable(WriteResponse::decode(reply, decode));
+            }
+        }
         // Without a session, or if the caller supplies the sequence number, no session is reopened.
         if !self.sequencer.owns_next_seq() {
             let request = make_request(&mut self.sequencer)?;
@@ -307,10 +322,8 @@ impl Client {
         }
         let send = |client: &mut Client| {
             let request = make_request(&mut client.sequencer)?;
-            let mut tracker = client.new_tracker(request);
-            tracker.owns_seq = true;
             client.reopen_state.add_dependency(dependency);
-            client.run_to_completion(tracker)
+            client.execute_with_own_seq(request)
         };
         let reply = self.with_shared_deadline(|client| match send(client) {
             Err(error) if is_orphaned_write(&error) => {
@@ -344,6 +357,7 @@ impl Client {
         query: &Query<'_>,
         extract: impl FnOnce(&Response<'_>) -> Option<T>,
     ) -> Result<ReadResponse<T>, ClientError> {
+        check_query(query)?;
         self.read(
             ClientRequest::query(query, self.options().consistency)?,
             response_decoder(extract),
@@ -383,6 +397,13 @@ impl Client {
     /// Executes a request, including retries, and returns its reply.
     pub(super) fn execute(&mut self, request: ClientRequest) -> Result<ReplyBody, ClientError> {
         self.run_to_completion(self.new_tracker(request))
+    }
+
+    /// Like `execute`, for a write whose sequence number no other request has had.
+    fn execute_with_own_seq(&mut self, request: ClientRequest) -> Result<ReplyBody, ClientError> {
+        let mut tracker = self.new_tracker(request);
+        tracker.owns_seq = true;
+        self.run_to_completion(tracker)
     }
 
     fn new_tracker(&self, request: ClientRequest) -> RequestTracker {
@@ -427,7 +448,7 @@ impl Client {
         let now = self.clock.now();
         // Detect a closed connection first. A request sent on it would needlessly have an unknown
         // outcome.
-        if self.dispatcher.in_flight_count == 0
+        if self.dispatcher.in_flight.count == 0
             && self
                 .last_success_at
                 .take()

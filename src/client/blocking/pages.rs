@@ -10,6 +10,7 @@ use raft_state::kv::{
 use raft_wire::ReplyBody;
 
 use crate::request::ClientRequest;
+use crate::request::arguments::check_scan;
 use crate::request::outcome::{UNEXPECTED_RESPONSE, response_decoder};
 use crate::{AttemptResult, Client, ClientError, InspectedKey, Page, ReadResponse};
 
@@ -61,12 +62,11 @@ impl Client {
     ///
     /// ```
     /// # use raft_test_cluster::lone_node;
-    /// use raft_node::client::{Client, Endpoint, Options};
+    /// use raft_node::client::Client;
     /// use raft_node::kv::Scan;
     ///
-    /// let endpoint = Endpoint::parse("127.0.0.1:3111")?;
-    /// # let endpoint = Endpoint::parse(&lone_node::start().0.to_string())?;
-    /// let mut client = Client::new(Options::new(vec![endpoint]));
+    /// # let nodes = lone_node::start().0.to_string();
+    /// let mut client = Client::connect(nodes)?;
     /// client.put(b"user:1", b"ann")?;
     /// client.put(b"user:2", b"ben")?;
     /// let mut users = 0;
@@ -77,6 +77,7 @@ impl Client {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn pages(&mut self, scan: &Scan<'_>) -> Result<Pages<'_>, ClientError> {
+        check_scan(scan)?;
         let request = ClientRequest::pages(scan, self.options().consistency)?;
         Ok(Pages { replies: ReplyStream::open(request, self)?, cursor: scan.cursor().to_vec() })
     }
@@ -87,12 +88,11 @@ impl Client {
     ///
     /// ```
     /// # use raft_test_cluster::lone_node;
-    /// use raft_node::client::{Client, Endpoint, Options};
+    /// use raft_node::client::Client;
     /// use raft_node::kv::RangeQuery;
     ///
-    /// let endpoint = Endpoint::parse("127.0.0.1:3111")?;
-    /// # let endpoint = Endpoint::parse(&lone_node::start().0.to_string())?;
-    /// let mut client = Client::new(Options::new(vec![endpoint]));
+    /// # let nodes = lone_node::start().0.to_string();
+    /// let mut client = Client::connect(nodes)?;
     /// client.put(b"user:1", b"ann")?;
     /// let users = RangeQuery { keys_only: true, ..RangeQuery::new(b"user:", b"user;") };
     /// let mut bytes = 0;
@@ -197,35 +197,35 @@ impl<'a> ReplyStream<'a> {
             Some(first) => Ok(first),
             None => self.client.next_streamed_reply(),
         };
-        let page = reply.and_then(|reply| self.decode_reply(reply, decode));
-        self.is_finished |= page.is_err();
+        let has_more = matches!(reply, Ok(ReplyBody::Part { .. }));
+        let page = reply.and_then(|reply| decode_page(reply, decode));
+        if matches!(page, Err(AttemptResult::Unwelcome(_))) {
+            // Nothing else on the connection can be trusted.
+            self.client.dispatcher.disconnect();
+        }
+        self.is_finished = !has_more || page.is_err();
         Some(page)
     }
+}
 
-    fn decode_reply<T>(
-        &mut self,
-        reply: ReplyBody,
-        decode: impl FnOnce(&Bytes) -> Result<T, DecodeError>,
-    ) -> Result<ReadResponse<T>, AttemptResult> {
-        let is_last = matches!(reply, ReplyBody::Answer { .. });
-        match reply {
-            ReplyBody::Part { read_index, log_time, heard_ago, answer }
-            | ReplyBody::Answer { read_index, log_time, heard_ago, answer } => {
-                let answer = decode(&answer).map_err(|error| self.on_decode_error(error))?;
-                self.is_finished = is_last;
-                Ok(ReadResponse { read_index, log_time, heard_ago, answer })
-            }
-            ReplyBody::Refused { code, text, .. } => {
-                Err(AttemptResult::Refused { code: code.name(), text })
-            }
-            _ => Err(self.on_decode_error(UNEXPECTED_RESPONSE)),
-        }
-    }
-
-    /// Closes the connection, since nothing else on it can be trusted.
-    fn on_decode_error(&mut self, error: DecodeError) -> AttemptResult {
-        self.client.dispatcher.disconnect();
+/// Decodes one reply to a streaming request.
+pub(crate) fn decode_page<T>(
+    reply: ReplyBody,
+    decode: impl FnOnce(&Bytes) -> Result<T, DecodeError>,
+) -> Result<ReadResponse<T>, AttemptResult> {
+    let unreadable = |error: DecodeError| {
         AttemptResult::Unwelcome(format!("the response can't be decoded: {error}"))
+    };
+    match reply {
+        ReplyBody::Part { read_index, log_time, heard_ago, answer }
+        | ReplyBody::Answer { read_index, log_time, heard_ago, answer } => {
+            let answer = decode(&answer).map_err(unreadable)?;
+            Ok(ReadResponse { read_index, log_time, heard_ago, answer })
+        }
+        ReplyBody::Refused { code, text, .. } => {
+            Err(AttemptResult::Refused { code: code.name(), text })
+        }
+        _ => Err(unreadable(UNEXPECTED_RESPONSE)),
     }
 }
 

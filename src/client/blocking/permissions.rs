@@ -23,12 +23,11 @@ impl Client {
     ///
     /// ```
     /// # use raft_test_cluster::lone_node;
-    /// use raft_node::client::{Client, Endpoint, Options};
+    /// use raft_node::client::Client;
     /// use raft_node::kv::TokenHash;
     ///
-    /// let endpoint = Endpoint::parse("127.0.0.1:3111")?;
-    /// # let endpoint = Endpoint::parse(&lone_node::start().0.to_string())?;
-    /// let mut client = Client::new(Options::new(vec![endpoint]));
+    /// # let nodes = lone_node::start().0.to_string();
+    /// let mut client = Client::connect(nodes)?;
     /// let known = client.known_users(&[TokenHash::from_token(b"a guess")])?.answer;
     /// assert_eq!(known.owners, [None]);
     /// // The client has presented neither a token nor a certificate.
@@ -78,12 +77,11 @@ impl Client {
     ///
     /// ```
     /// # use raft_test_cluster::lone_node;
-    /// use raft_node::client::{Client, Endpoint, Options};
+    /// use raft_node::client::Client;
     /// use raft_node::kv::{PermissionChange, PermissionRejection, AccessRight, Role};
     ///
-    /// let endpoint = Endpoint::parse("127.0.0.1:3111")?;
-    /// # let endpoint = Endpoint::parse(&lone_node::start().0.to_string())?;
-    /// let mut client = Client::new(Options::new(vec![endpoint]));
+    /// # let nodes = lone_node::start().0.to_string();
+    /// let mut client = Client::connect(nodes)?;
     /// let mut role = Role::default();
     /// role.permit(b"billing/", AccessRight::Write);
     /// let done = client.change_permissions(&PermissionChange::SetRole { name: "billing", role })?;

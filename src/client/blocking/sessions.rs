@@ -15,6 +15,7 @@ use raft_model::LogTime;
 use raft_state::kv::{Inspection, Query, Response, SessionState};
 use raft_wire::Consistency;
 
+use crate::request::arguments::check_session_timeout;
 use crate::request::outcome::response_decoder;
 use crate::session::open::{is_nonce_unsupported, needs_later_time};
 use crate::session::reopen::ReopenState;
@@ -138,6 +139,7 @@ impl Client {
         name: &[u8],
         timeout: Option<Duration>,
     ) -> Result<bool, ClientError> {
+        check_session_timeout(timeout)?;
         self.disable_reopening(name);
         self.with_shared_deadline(|client| {
             let ReadResponse { log_time, answer: open_state, .. } =
@@ -161,13 +163,12 @@ impl Client {
     /// ```
     /// # use raft_test_cluster::lone_node;
     /// use std::time::Duration;
-    /// use raft_node::client::{Client, Endpoint, Options};
+    /// use raft_node::client::Client;
     /// use raft_node::kv::{Action, Comparand, Condition, CompareOp, TransactionBuilder};
     /// use raft_node::model::LogTime;
     ///
-    /// let endpoint = Endpoint::parse("127.0.0.1:3111")?;
-    /// # let endpoint = Endpoint::parse(&lone_node::start().0.to_string())?;
-    /// let mut client = Client::new(Options::new(vec![endpoint]));
+    /// # let nodes = lone_node::start().0.to_string();
+    /// let mut client = Client::connect(nodes)?;
     /// let minute = Duration::from_secs(60);
     /// let created = client.create_session(b"lease", minute)?;
     /// assert_eq!(created.expect("the name is new").answer, minute);
@@ -229,6 +230,7 @@ impl Client {
         let inspection = self.inspect_with(&Inspection::default(), Consistency::Linearizable)?;
         let max_timeout = inspection.answer.session_timeout;
         let timeout = timeout.map_or(max_timeout, |requested| requested.min(max_timeout));
+        check_session_timeout(Some(timeout))?;
         let session = Session::new(name, opened_at).with_timeout(Some(timeout));
         let WriteResponse { id, .. } =
             self.write(session.open()?, response_decoder(extract_opened))?;
@@ -278,6 +280,7 @@ impl Client {
         name: &[u8],
         timeout: Option<Duration>,
     ) -> Result<Session, ClientError> {
+        check_session_timeout(timeout)?;
         self.with_shared_deadline(|client| {
             loop {
                 let opened_at = client.read_open_session(name)?.log_time;

@@ -8,20 +8,20 @@ use raft_state::kv::{KeyRange, WatchQuery};
 
 use super::socket::DeadlineSocket;
 use crate::clock::Clock;
+use crate::connection::watch::WatchConnection;
 use crate::options::SLOW_CALL_THRESHOLD;
 use crate::request::call::CallEvent;
-use crate::routing::leader_finder::LeaderFinder;
 use crate::routing::routes::Route;
 use crate::{
     ClientSetup, ConnectError, Connection, ConnectionError, ConnectionLostError, Endpoint,
-    EventDetails, HandshakeOptions, Options, WatchAction, WatchBatch, WatchCall, WatchError,
+    EventDetails, Options, WatchAction, WatchBatch, WatchCall, WatchError,
 };
 
 /// Reports every change to a key range, in log order.
 ///
 /// Any node can serve a watch. When the connection is lost, the watch automatically resumes at
-/// another node, without gaps or duplicates. To mirror some state, read it first, then watch from
-/// the entry after the read index.
+/// another node, without gaps or duplicates. To mirror some state, read it first with
+/// [`Client::pages`](crate::Client::pages), then watch from the entry after the read index.
 ///
 /// ```
 /// # use raft_test_cluster::lone_node;
@@ -35,8 +35,10 @@ use crate::{
 /// let mut client = Client::new(options.clone());
 /// client.put(b"user:1", b"ann")?;
 ///
-/// let users = client.scan(&Scan { prefix: b"user:", ..Scan::ALL })?;
-/// let from = Some(users.read_index.next());
+/// let mut from = None;
+/// for page in client.pages(&Scan { prefix: b"user:", ..Scan::ALL })? {
+///     from.get_or_insert(page?.read_index.next());
+/// }
 /// let mut watch = Watch::open(options, KeyRange::prefix(b"user:"), from)?;
 /// client.put(b"user:1", b"ben")?;
 /// let batch = watch.next(Duration::from_secs(10))?.expect("something has changed");
@@ -47,22 +49,16 @@ use crate::{
 #[derive(Debug)]
 pub struct Watch {
     options: Options,
-    call: WatchCall,
+    link: WatchConnection<DeadlineSocket>,
     /// When to log that the search for a node is slow. `None` if no search is running or it was
     /// already logged.
     log_slow_at: Option<Time>,
-    handshake: HandshakeOptions,
-    finder: LeaderFinder,
-    connection: Option<Connection<DeadlineSocket>>,
     /// `None` initially and after an error.
     next_action: Option<WatchAction>,
     /// Changes that were received but not yet returned.
     pending_batch: Option<WatchBatch>,
     /// The node's last log index, if the watch was opened beyond the next entry.
     ahead_of: Option<Index>,
-    /// The id of the latest watch request, as opposed to pings.
-    watch_request_id: u64,
-    last_request_id: u64,
     clock: Clock,
 }
 
@@ -142,29 +138,22 @@ impl Watch {
         from: Option<Index>,
         seed: u64,
     ) -> Result<Watch, WatchError> {
-        let handshake = setup.handshake_options();
-        let options = setup.options;
-        let finder = LeaderFinder::new(options.endpoints.clone(), options.fixed, seed);
+        let call = WatchCall::with_query(setup.options.clone(), query, from);
         let clock = Clock::start();
         let mut watch = Watch {
-            call: WatchCall::with_query(options.clone(), query, from),
-            options,
+            link: WatchConnection::new(&setup, call, seed),
+            options: setup.options,
             log_slow_at: Some(clock.now() + SLOW_CALL_THRESHOLD),
-            handshake,
-            finder,
-            connection: None,
             next_action: None,
             pending_batch: None,
             ahead_of: None,
-            watch_request_id: 0,
-            last_request_id: 0,
             clock,
         };
-        while !watch.call.is_listening() {
+        while !watch.link.call.is_listening() {
             // The search for a node has its own deadline.
             watch.step(Time::from_nanos(u64::MAX))?;
         }
-        let node = watch.connection.as_ref().and_then(|connection| connection.node.as_ref());
+        let node = watch.link.connection.as_ref().and_then(|connection| connection.node.as_ref());
         let last_index = node.map(|node| node.last.index);
         watch.ahead_of =
             last_index.filter(|last_index| from.is_some_and(|from| from > last_index.next()));
@@ -212,7 +201,7 @@ impl Watch {
         max_wait: Duration,
     ) -> Result<Option<(WatchBatch, EventDetails)>, WatchError> {
         let batch = self.next(max_wait)?;
-        Ok(batch.map(|batch| (batch, self.call.take_details())))
+        Ok(batch.map(|batch| (batch, self.link.call.take_details())))
     }
 
     /// The first entry whose changes haven't all been reported. Another watch can resume there,
@@ -220,7 +209,7 @@ impl Watch {
     /// reported again.
     #[must_use]
     pub fn next_index(&self) -> Index {
-        self.call.next_index().expect("an open watch knows its start index")
+        self.link.call.next_index().expect("an open watch knows its start index")
     }
 
     /// Performs the next action, until `deadline` at most. Returns whether the action completed.
@@ -229,7 +218,7 @@ impl Watch {
         if self.log_slow_at.take_if(|log_at| now >= *log_at).is_some() {
             self.options.log_slow_call();
         }
-        let was_listening = self.call.is_listening();
+        let was_listening = self.link.call.is_listening();
         let action = match self.next_action.take() {
             // The node gets the full connect timeout, even if the caller's deadline is earlier.
             Some(WatchAction::Connect { endpoint, until }) => self.connect(&endpoint, until),
@@ -248,11 +237,9 @@ impl Watch {
                 }
                 self.handle_event(CallEvent::TimePassed)
             }
-            Some(WatchAction::Told { .. } | WatchAction::End(_)) | None => {
-                self.call.begin(&mut self.finder, now)
-            }
+            Some(WatchAction::Told { .. } | WatchAction::End(_)) | None => self.link.begin(now),
         };
-        if self.call.is_listening() {
+        if self.link.call.is_listening() {
             self.log_slow_at = None;
         } else if was_listening {
             self.log_slow_at = Some(self.clock.now() + SLOW_CALL_THRESHOLD);
@@ -276,25 +263,13 @@ impl Watch {
     }
 
     fn handle_event(&mut self, event: CallEvent) -> WatchAction {
-        self.call.handle(&mut self.finder, self.clock.now(), event)
+        self.link.handle(self.clock.now(), event)
     }
 
     fn connect(&mut self, endpoint: &Endpoint, until: Time) -> WatchAction {
-        self.connection = None;
-        let route = self.handshake.routes().preferred_route(endpoint);
-        match self.open_connection(&route, self.clock.instant_at(until)) {
-            Ok(connection) => {
-                let node = self.connection.insert(connection).node.as_ref();
-                let cluster = node.and_then(|node| Some((node.cluster?, node.epoch)));
-                self.call.on_connected(&mut self.finder, self.clock.now(), cluster)
-            }
-            Err(error) => {
-                // A route is an address at which the node may be reached. The next attempt at this
-                // node uses its other route.
-                self.handshake.routes().on_failure(endpoint, &route);
-                self.handle_event(CallEvent::Unopened(error))
-            }
-        }
+        let route = self.link.start_connecting(endpoint);
+        let result = self.open_connection(&route, self.clock.instant_at(until));
+        self.link.finish_connecting(self.clock.now(), endpoint, &route, result)
     }
 
     fn open_connection(
@@ -304,7 +279,7 @@ impl Watch {
     ) -> Result<Connection<DeadlineSocket>, ConnectError> {
         let (socket, peer_ip) = DeadlineSocket::dial(&route.address, deadline)?;
         let mut connection =
-            Connection::with_recipient(&self.handshake, route.recipient, socket, peer_ip)?;
+            Connection::with_recipient(&self.link.handshake, route.recipient, socket, peer_ip)?;
         connection.flush(deadline).map_err(ConnectionError::from)?;
         let accepted = connection.receive(deadline, |connection| {
             // This processes the handshake reply. No request was sent yet, so there is no other
@@ -320,40 +295,19 @@ impl Watch {
 
     /// Sends the next request. If that fails, the next `receive` reports the connection as lost.
     fn send(&mut self, until: Time) {
-        let Some(connection) = &mut self.connection else { return };
-        self.last_request_id += 1;
-        if !self.call.is_listening() {
-            self.watch_request_id = self.last_request_id;
-        }
-        self.call.write_request(&mut connection.channel, self.last_request_id);
-        if connection.flush(self.clock.instant_at(until)).is_err() {
-            self.connection = None;
-        }
+        self.link.queue_request();
+        let deadline = self.clock.instant_at(until);
+        self.link.connection.take_if(|connection| connection.flush(deadline).is_err());
     }
 
     /// Waits for the next reply or a disconnect. Returns `None` on timeout.
     fn receive(&mut self, until: Time) -> Option<CallEvent> {
-        let Some(connection) = &mut self.connection else {
-            return Some(CallEvent::Lost(ConnectionLostError::Cut));
-        };
-        loop {
-            let cause =
-                match connection.receive(self.clock.instant_at(until), Connection::next_reply) {
-                    Ok(None) => return None,
-                    // The handshake is outdated, for example because the client's token has
-                    // changed. Reconnect, because the node would end the watch once the old token
-                    // is removed.
-                    Ok(Some(_)) if connection.is_outdated() => ConnectionLostError::Cut,
-                    Ok(Some(reply))
-                        if [self.watch_request_id, self.last_request_id].contains(&reply.id) =>
-                    {
-                        return Some(CallEvent::Replied(reply.body));
-                    }
-                    Ok(Some(_)) => continue,
-                    Err(error) => error.into(),
-                };
-            self.connection = None;
-            return Some(CallEvent::Lost(cause));
+        while let Some(connection) = &mut self.link.connection {
+            let result = connection.receive(self.clock.instant_at(until), Connection::next_reply);
+            if let Some(event) = self.link.on_received(result.transpose()?) {
+                return Some(event);
+            }
         }
+        Some(CallEvent::Lost(ConnectionLostError::Cut))
     }
 }

@@ -4,6 +4,7 @@
 pub(super) mod channel;
 pub(super) mod dial;
 pub(super) mod resolver;
+pub(super) mod watch;
 
 use std::io::{self, Read, Write};
 use std::mem::replace;

@@ -29,6 +29,9 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         }
         // A ping sent on the previous connection will never get a reply.
         self.stall_detector.is_ping_pending = false;
+        if let Some(members) = &mut self.members {
+            members.refresh_at = Time::ZERO;
+        }
         let result =
             dial_result.map_err(ConnectError::Unreachable).and_then(|(socket, peer_ip)| {
                 self.route.peer_ip = Some(peer_ip);

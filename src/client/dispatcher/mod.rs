@@ -18,9 +18,13 @@
 
 mod connecting;
 mod detached;
+mod in_flight;
+mod members;
 mod pending_request;
+mod receiving;
 mod sending;
 mod stall;
+mod stranded;
 mod timeouts;
 mod write_limit;
 
@@ -31,14 +35,18 @@ use std::time::Duration;
 
 use raft_model::Time;
 use raft_ops::config::Address;
-use raft_wire::{Reply, ReplyBody};
+use raft_wire::ReplyBody;
 
 pub(super) use self::detached::DetachedConnection;
+use self::in_flight::InFlight;
+use self::members::MemberTracker;
+#[cfg(feature = "tokio")]
+pub(super) use self::members::SharedEndpoints;
 pub(super) use self::pending_request::OrphanedWrite;
 use self::pending_request::PendingRequest;
-use self::stall::{PING_ID, StallDetector};
+use self::stall::StallDetector;
 pub use self::write_limit::WriteLimit;
-use super::connection::{Connection, ConnectionError, ConnectionLostError, ReplyReader};
+use super::connection::{Connection, ConnectionError, ConnectionLostError};
 use super::request::call::CallAction;
 use super::request::tracker::{AttemptDecision, RequestTracker, RetryTarget};
 use super::routing::leader_probe::{LeaderProbe, ThreadedLeaderProbe};
@@ -85,12 +93,7 @@ pub struct Dispatcher<S, T> {
     retry_target: Option<RetryTarget>,
     /// The pending requests, in ascending id order.
     requests: VecDeque<PendingRequest<T>>,
-    /// The number of requests that await a reply. In the `Sending` state, they are a prefix of
-    /// `requests`.
-    pub(super) in_flight_count: usize,
-    /// The total length of the commands and queries that await a reply.
-    in_flight_bytes: usize,
-    write_limit: WriteLimit,
+    pub(super) in_flight: InFlight,
     /// The id of the latest request that isn't a write.
     last_read_id: u64,
     /// The id of the latest request that has been held back.
@@ -113,6 +116,11 @@ pub struct Dispatcher<S, T> {
     /// Writes that were rejected because their session ended, and that the pipeline may resend in a
     /// new session.
     pub(super) orphaned_writes: Vec<OrphanedWrite<T>>,
+    /// `Some` if the client follows membership changes.
+    members: Option<MemberTracker>,
+    /// Whether the event loop can drive a second dispatcher, which it takes from `stranded`.
+    pub(super) can_strand_writes: bool,
+    pub(super) stranded: Option<Box<Dispatcher<S, T>>>,
 }
 
 /// Determines what happens to requests that are waiting to be sent.
@@ -183,9 +191,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             state: DispatchState::Searching,
             retry_target: None,
             requests: VecDeque::new(),
-            in_flight_count: 0,
-            in_flight_bytes: 0,
-            write_limit: WriteLimit::default(),
+            in_flight: InFlight::default(),
             last_read_id: 0,
             last_held_back_id: 0,
             pending_bytes: 0,
@@ -195,6 +201,9 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             completed: VecDeque::new(),
             detached_connection: None,
             orphaned_writes: Vec::new(),
+            members: None,
+            can_strand_writes: false,
+            stranded: None,
         }
     }
 
@@ -258,7 +267,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             return;
         }
         // The loop runs backwards, because `give_up` removes the request from the queue.
-        for index in (self.in_flight_count..self.requests.len()).rev() {
+        for index in (self.in_flight.count..self.requests.len()).rev() {
             if !self.requests[index].is_in_flight() && is_cancelled(&self.requests[index].tag) {
                 self.give_up(index);
             }
@@ -308,7 +317,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
 
     /// Whether progress depends entirely on the socket or the timer.
     pub(super) fn is_waiting(&self) -> bool {
-        self.in_flight_count > 0
+        self.in_flight.count > 0
             || matches!(
                 self.state,
                 DispatchState::Backoff { .. } | DispatchState::Connecting { .. }
@@ -335,14 +344,14 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             self.stall_detector.start(now);
         }
         // Loop while there are unsent requests.
-        while self.in_flight_count < self.requests.len() {
+        while self.in_flight.count < self.requests.len() {
             match self.state {
                 DispatchState::Sending if self.is_connection_usable() => {
                     self.write_queued(now);
                     break;
                 }
                 DispatchState::Sending => self.state = DispatchState::Searching,
-                DispatchState::Searching if self.in_flight_count == 0 => {
+                DispatchState::Searching if self.in_flight.count == 0 => {
                     return self.select_node(now);
                 }
                 // The backoff, the handshake or the in-flight attempts must finish first.
@@ -350,75 +359,6 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             }
         }
         None
-    }
-
-    /// Reads until the socket would block, and processes the replies.
-    pub fn read(&mut self) {
-        let mut reader = ReplyReader::until_blocked();
-        while let Some(connection) = &mut self.connection {
-            let reply = reader.read(connection);
-            // That read may have completed the handshake.
-            if connection.is_accepted() && self.is_connecting() {
-                self.state = DispatchState::Sending;
-            }
-            let Reply { id, body } = match reply {
-                Ok(Some(reply)) => reply,
-                Ok(None) => return,
-                Err(connection_error) => return self.close(connection_error),
-            };
-            if id == PING_ID {
-                self.last_reply = LastReplyTime::JustNow;
-                // The node also uses the ping's id to report which requests are long-running.
-                match &body {
-                    ReplyBody::Part { answer, .. } => self.mark_long_running(answer),
-                    _ => self.stall_detector.on_pong(),
-                }
-                continue;
-            }
-            // Ignore late replies, which match no in-flight attempt.
-            let position = self.requests.binary_search_by_key(&id, |request| request.id).ok();
-            let Some(index) = position.filter(|index| self.requests[*index].is_in_flight()) else {
-                continue;
-            };
-            self.last_reply = LastReplyTime::JustNow;
-            // A rejection isn't progress, so keep probing for a leader.
-            if !matches!(body, ReplyBody::Refused { .. } | ReplyBody::Unknown { .. }) {
-                self.stall_detector.clear();
-            }
-            // A large response arrives in parts, which are normally joined here. Beyond a limit,
-            // the event loop gets the connection and reads the rest itself.
-            if self.requests[index].exceeds_join_limit(&body) {
-                return self.detach_connection(index, body);
-            }
-            let Some(body) = self.requests[index].join_parts(body) else { continue };
-            if self.requests[index].tracker.request.is_write() {
-                self.write_limit.on_reply(&body);
-            }
-            // A `Part` that wasn't consumed by joining is the first page of a scan.
-            let has_more_pages = matches!(body, ReplyBody::Part { .. });
-            let decision =
-                self.requests[index].tracker.on_reply(&mut self.finder, &self.endpoint, body);
-            let is_unreadable =
-                matches!(&decision, AttemptDecision::Complete(Err(error)) if error.is_unreadable());
-            self.finish_attempt(index, decision);
-            if is_unreadable {
-                // The reply doesn't match the request, so nothing else on this connection can be
-                // trusted.
-                self.disconnect();
-            } else if has_more_pages {
-                // The event loop reads the remaining pages directly from the connection.
-                return;
-            }
-        }
-    }
-
-    /// Marks the requests that the node reports as long-running. `ids` holds their ids as
-    /// little-endian `u64`s. It replaces the previous list, whose requests have finished executing.
-    fn mark_long_running(&mut self, ids: &[u8]) {
-        let (ids, _) = ids.as_chunks();
-        for request in &mut self.requests {
-            request.tracker.is_long_running = ids.contains(&request.id.to_le_bytes());
-        }
     }
 
     /// Closes the connection. The outcome of the attempts in flight is unknown.
@@ -463,7 +403,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         let mut index = 0;
         // `index` doesn't advance after a finished attempt: the request has left the queue, or is
         // no longer in flight.
-        while self.in_flight_count > 0 {
+        while self.in_flight.count > 0 {
             if !self.requests[index].is_in_flight() {
                 index += 1;
                 continue;
@@ -527,15 +467,11 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     fn finish_attempt(&mut self, index: usize, decision: AttemptDecision) {
         self.requests[index].attempt = None;
         self.requests[index].partial_response = Vec::new();
-        self.in_flight_count -= 1;
-        self.in_flight_bytes -= self.requests[index].tracker.request.payload_len();
-        if self.requests[index].tracker.request.is_write() {
-            self.write_limit.on_finished();
-        }
+        self.in_flight.remove(&self.requests[index].tracker.request);
         if self.is_draining || matches!(decision, AttemptDecision::Retry(_)) {
             self.state = DispatchState::Searching;
         }
-        if self.in_flight_count == 0 && self.is_draining {
+        if self.in_flight.count == 0 && self.is_draining {
             self.is_draining = false;
             self.connection = None;
         }
@@ -571,9 +507,13 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             }
             (result, _) => self.completed.push_back((tag, result)),
         }
+        self.reset_if_idle();
+    }
+
+    fn reset_if_idle(&mut self) {
         if self.requests.is_empty() {
             self.state = DispatchState::Searching;
-            self.write_limit = WriteLimit::default();
+            self.in_flight.write_limit = WriteLimit::default();
             self.retry_target = None;
             self.next_timeout = None;
             self.stall_detector.clear();

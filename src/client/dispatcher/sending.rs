@@ -16,18 +16,20 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     /// Starts an attempt for each queued request, by appending it to the connection's output
     /// buffer.
     pub(super) fn write_queued(&mut self, now: Time) {
-        while let Some(request) = self.requests.get_mut(self.in_flight_count) {
+        self.request_members_if_due(now);
+        while let Some(request) = self.requests.get_mut(self.in_flight.count) {
             // Requests are sent in order, so the write limit would delay a later read too.
-            let is_over_limit = self.write_limit.room() == 0 && request.id > self.last_read_id;
+            let is_over_limit =
+                self.in_flight.write_limit.room() == 0 && request.id > self.last_read_id;
             if is_over_limit
-                || (self.in_flight_bytes >= MAX_IN_FLIGHT_BYTES
+                || (self.in_flight.bytes >= MAX_IN_FLIGHT_BYTES
                     && request.tracker.may_be_held_back())
             {
                 return self.hold_back_queued();
             }
             // `None` means that the request's deadline has passed.
             let Some(attempt_timeout) = request.tracker.on_connected(now) else {
-                self.give_up(self.in_flight_count);
+                self.give_up(self.in_flight.count);
                 continue;
             };
             let connection = self.connection.as_mut().expect("the Sending state has a connection");
@@ -44,12 +46,8 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
                 request.id,
                 node_timeout,
             );
-            self.in_flight_bytes += request.tracker.request.payload_len();
-            if request.tracker.request.is_write() {
-                self.write_limit.on_sent();
-            }
+            self.in_flight.add(&request.tracker.request);
             request.attempt = Some(InFlightAttempt { sent_at: now, attempt_timeout });
-            self.in_flight_count += 1;
             self.schedule_timeout(now + attempt_timeout);
         }
     }
@@ -58,7 +56,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     fn hold_back_queued(&mut self) {
         let first_new =
             self.requests.partition_point(|request| request.id <= self.last_held_back_id);
-        for index in first_new.max(self.in_flight_count)..self.requests.len() {
+        for index in first_new.max(self.in_flight.count)..self.requests.len() {
             self.requests[index].tracker.on_held_back(&self.endpoint);
             self.schedule_timeout(self.requests[index].tracker.send_deadline());
         }

@@ -43,7 +43,7 @@ pub(super) const PING_ID: u64 = SLOW_REQUESTS_PING_ID;
 #[derive(Debug)]
 pub(super) struct StallDetector {
     /// `None` for a client with fixed endpoints.
-    probe: Option<Arc<dyn LeaderProbe>>,
+    pub(super) probe: Option<Arc<dyn LeaderProbe>>,
     /// `Some` while requests are waiting without a response. A rejection that leads to a retry
     /// doesn't count as a response.
     stall: Option<Stall>,
@@ -147,6 +147,9 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         if self.should_switch_to(&leader) && self.stall_detector.followed_term != Some(leader.term)
         {
             self.stall_detector.followed_term = Some(leader.term);
+            if self.requests.iter().any(PendingRequest::must_stay) {
+                self.leave_stranded_writes(now);
+            }
             self.abandon_node();
             self.prefer_leader(&leader);
         }
@@ -242,12 +245,9 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
                     && (self.endpoint.node != Some(leader.id) || leader.endpoint.node.is_none())
             }
             DispatchState::Searching | DispatchState::Sending => {
-                // Only the old leader can still report the outcome of a request that can't be
-                // retried.
-                let must_stay = |request: &PendingRequest<T>| {
-                    request.is_in_flight() && !request.tracker.can_fail_over()
-                };
-                self.is_superseded_by(leader) && !self.requests.iter().any(must_stay)
+                self.is_superseded_by(leader)
+                    && (self.can_strand_writes
+                        || !self.requests.iter().any(PendingRequest::must_stay))
             }
         }
     }

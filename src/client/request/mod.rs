@@ -1,6 +1,7 @@
 //! Encoded client requests and their properties. Only this module decides which requests are safe
 //! to retry.
 
+pub(super) mod arguments;
 pub(super) mod call;
 pub(super) mod outcome;
 pub(super) mod rejection;
@@ -64,6 +65,15 @@ impl ClientRequest {
     ) -> Result<ClientRequest, ClientError> {
         let command = encode_payload(|out| id.encode_open(timeout, Some(nonce), out))?;
         Ok(ClientRequest(RequestKind::Write { command, is_idempotent: true }))
+    }
+
+    /// The requests of `connect`. The read checks the credentials, and binds the client to its
+    /// cluster. The dispatcher then asks for the members along with the ping.
+    pub(super) fn first_contact(
+        consistency: Consistency,
+    ) -> Result<[ClientRequest; 2], ClientError> {
+        let read = ClientRequest::query(&Query::Session { name: b"client" }, consistency)?;
+        Ok([read, ClientRequest::ping()])
     }
 
     /// The opening time in a request that opens a session with a nonce.

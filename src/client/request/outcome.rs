@@ -100,7 +100,7 @@ pub enum ClientError {
     /// The request was sent, but its response was lost: it may have taken effect, or may still do
     /// so. A second call is a separate write, even in a session, so the write could be applied
     /// twice. To retry safely, give both calls the same sequence number with
-    /// [`Client::set_next_seq`](crate::Client::set_next_seq).
+    /// `AsyncClient::for_one_write` or [`Client::set_next_seq`](crate::Client::set_next_seq).
     #[error("{0}")]
     Unknown(Box<UnknownOutcomeError>),
 }

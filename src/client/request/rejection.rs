@@ -1,6 +1,7 @@
 //! What a node's rejection means for the next attempt.
 
 use raft_model::Term;
+use raft_state::kv::CommandRejection;
 use raft_wire::{LeaderHint, RejectionCause, RejectionCode};
 
 use crate::{Endpoint, RejectionReason};
@@ -23,6 +24,21 @@ pub(super) fn is_final_rejection(code: RejectionCode, text: &str) -> bool {
     let is_out_of_space =
         RejectionCause::from_rejection(code, text).is_some_and(RejectionCause::is_out_of_space);
     !code.retry_safe() || needs_operator || is_out_of_space
+}
+
+/// Whether this is the result of the command itself, whichever attempt was applied first, and not
+/// an error about its session.
+pub(crate) const fn is_command_result(rejection: CommandRejection) -> bool {
+    match rejection {
+        CommandRejection::NotANumber
+        | CommandRejection::Overflow
+        | CommandRejection::TooManyKeys => true,
+        CommandRejection::SessionForgotten
+        | CommandRejection::NumberForgotten { .. }
+        | CommandRejection::AboveWindow { .. }
+        | CommandRejection::SessionInUse { .. }
+        | CommandRejection::OpeningAhead { .. } => false,
+    }
 }
 
 /// Whether the rejecting node is the right one and only needs more time.

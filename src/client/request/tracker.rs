@@ -15,7 +15,8 @@ use super::ClientRequest;
 use super::call::CallAction;
 use super::outcome::UNEXPECTED_RESPONSE;
 use super::rejection::{
-    HELD_BACK, held_back_reason, is_final_rejection, parse_leader_hint, should_retry_same_node,
+    HELD_BACK, held_back_reason, is_command_result, is_final_rejection, parse_leader_hint,
+    should_retry_same_node,
 };
 use crate::connection::{ConnectError, ConnectionLostError};
 use crate::routing::leader_finder::{FinderStep, LeaderFinder};
@@ -517,10 +518,7 @@ impl RequestTracker {
         let Ok(Response::Refused(rejection)) = Response::decode(answer) else { return Ok(body) };
         let nonce_open_time = self.request.nonce_open_time();
         match rejection {
-            // This is the command's result, whichever attempt was applied first.
-            CommandRejection::NotANumber
-            | CommandRejection::Overflow
-            | CommandRejection::TooManyKeys => self.unknown_reason = None,
+            _ if is_command_result(rejection) => self.unknown_reason = None,
             // Another client has created this very session, so no attempt can.
             CommandRejection::SessionInUse { opened_at } if nonce_open_time == Some(opened_at) => {
                 self.unknown_reason = None
@@ -535,9 +533,7 @@ impl RequestTracker {
                 self.unknown_reason = Some(UnknownOutcomeReason::Forgotten(rejection));
             }
             // This attempt had no effect, but an earlier one may have.
-            CommandRejection::AboveWindow { .. }
-            | CommandRejection::SessionInUse { .. }
-            | CommandRejection::OpeningAhead { .. } => {}
+            _ => {}
         }
         Err(self.fail(RejectionReason::Store(rejection)))
     }

@@ -1,6 +1,8 @@
 //! The sans-I/O state machine of a watch. It tracks which changes were delivered, and at which node
 //! and entry to resume.
 
+use std::time::Duration;
+
 use raft_model::{ClusterId, DecodeError, Epoch, Index, Time};
 use raft_state::kv::{self, DetailedEvent, KeyRange, WatchQuery};
 use raft_wire::{HelloRejection, ReplyBody, RequestBody};
@@ -20,6 +22,8 @@ use crate::{
 #[derive(Debug)]
 pub struct WatchCall {
     options: Options,
+    /// How long the node may be silent before it is pinged.
+    ping_delay: Duration,
     query: WatchQuery,
     /// The details of the last reported batch.
     details: EventDetails,
@@ -125,6 +129,7 @@ impl WatchCall {
     #[must_use]
     pub const fn with_query(options: Options, query: WatchQuery, from: Option<Index>) -> WatchCall {
         WatchCall {
+            ping_delay: options.timeout,
             options,
             query,
             details: Vec::new(),
@@ -134,6 +139,11 @@ impl WatchCall {
             cluster: None,
             state: WatchState::Inactive,
         }
+    }
+
+    #[cfg(feature = "tokio")]
+    pub(crate) fn with_ping_delay(self, ping_delay: Duration) -> WatchCall {
+        WatchCall { ping_delay, ..self }
     }
 
     /// Takes the details of the last reported batch, with one element per event. An element is
@@ -262,7 +272,7 @@ impl WatchCall {
 
     fn listen(&mut self, now: Time) -> WatchAction {
         self.state = WatchState::Listening { is_ping_pending: false };
-        WatchAction::Wait { until: now + self.options.timeout }
+        WatchAction::Wait { until: now + self.ping_delay }
     }
 
     fn handle_events(&mut self, now: Time, through: Index, events: &[u8]) -> WatchAction {
@@ -270,7 +280,7 @@ impl WatchCall {
             Ok(batch) if batch.events.is_empty() => self.listen(now),
             Ok(batch) => {
                 self.state = WatchState::Listening { is_ping_pending: false };
-                WatchAction::Told { told: batch, until: now + self.options.timeout }
+                WatchAction::Told { told: batch, until: now + self.ping_delay }
             }
             Err(error) => {
                 self.state = WatchState::Inactive;

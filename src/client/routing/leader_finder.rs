@@ -81,6 +81,13 @@ impl LeaderFinder {
         }
     }
 
+    /// Replaces the endpoints, of which there must be at least one.
+    pub(crate) fn set_endpoints(&mut self, endpoints: Vec<Endpoint>) {
+        self.cursor %= endpoints.len();
+        self.stride = if self.stride > 1 { endpoints.len() - 1 } else { 1 };
+        self.endpoints = endpoints;
+    }
+
     pub(crate) fn next_step(&mut self) -> FinderStep {
         if let Some(endpoint) = self.preferred.take().or_else(|| self.alternative.take()) {
             return FinderStep::Try(endpoint);

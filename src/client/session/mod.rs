@@ -1,6 +1,7 @@
 //! Client sessions and sequence numbers. A write that carries both takes effect once, no matter how
 //! often it is sent.
 
+pub(super) mod managed;
 pub(super) mod open;
 pub(super) mod reopen;
 
@@ -144,6 +145,11 @@ impl Sequencer {
     /// caller.
     pub(super) const fn owns_next_seq(&self) -> bool {
         self.session.is_some() && self.next_override.is_none()
+    }
+
+    /// Whether the next write has a sequence number.
+    pub(super) const fn has_next_seq(&self) -> bool {
+        self.session.is_some() || self.next_override.is_some()
     }
 
     /// The open session, if any.

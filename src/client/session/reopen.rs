@@ -11,14 +11,16 @@ use raft_state::kv::{Action, ExpiryPolicy, Operation, SessionState, Transaction}
 use super::open::is_session_taken;
 use crate::{ClientError, ReadResponse, Session};
 
-/// The state that a write ties to the lifetime of its session.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// The state that a write ties to the lifetime of its session, from the weakest tie to the strongest.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum SessionDependency {
     /// No state. This includes every command of a `SerdeMachine`, which is never notified when a
     /// session ends.
     None,
     /// Unknown state: only the custom state machine knows.
     Opaque,
+    /// A key that expires with a named session, which may be the client's own.
+    NamedKey,
     /// A key that expires with the session.
     Key,
 }
@@ -33,17 +35,24 @@ impl SessionDependency {
     }
 
     pub(crate) fn from_transaction(transaction: &Transaction<'_>) -> SessionDependency {
-        let attaches_key = |action: Action<'_>| match action {
-            // The named session may be the client's own.
-            Action::PutWithSession { .. } => true,
-            Action::Nested(nested) => {
-                SessionDependency::from_transaction(&nested) == SessionDependency::Key
-            }
-            other => other.expiry_policy() == Some(ExpiryPolicy::Session),
+        let dependency = |action: Action<'_>| match action {
+            Action::PutWithSession { .. } => SessionDependency::NamedKey,
+            Action::Nested(nested) => SessionDependency::from_transaction(&nested),
+            other if other.expiry_policy() == Some(ExpiryPolicy::Session) => SessionDependency::Key,
+            _ => SessionDependency::None,
         };
         // Check both branches of the transaction.
-        let mut actions = transaction.actions(true).chain(transaction.actions(false));
-        if actions.any(attaches_key) { SessionDependency::Key } else { SessionDependency::None }
+        let actions = transaction.actions(true).chain(transaction.actions(false));
+        actions.map(dependency).max().unwrap_or(SessionDependency::None)
+    }
+
+    /// Checks a write for which the application has opened no session.
+    pub(crate) fn check_without_session(self) -> Result<(), ClientError> {
+        if self != SessionDependency::Key {
+            return Ok(());
+        }
+        let text = "`ExpiryPolicy::Session` needs a session: call `open_session` first";
+        Err(ClientError::invalid_request(text.to_owned()))
     }
 }
 
@@ -59,7 +68,7 @@ pub(crate) struct ReopenState {
     /// Whether the end of the session is final, because the application relies on it or another
     /// client caused it.
     is_disabled: bool,
-    /// The number of writes with [`SessionDependency::Key`] that may have taken effect.
+    /// The number of writes that may have attached a key.
     key_dependency_count: u64,
     /// The number of writes with [`SessionDependency::Opaque`] that may have taken effect.
     opaque_dependency_count: u64,
@@ -89,7 +98,7 @@ impl ReopenState {
         match dependency {
             SessionDependency::None => {}
             SessionDependency::Opaque => self.opaque_dependency_count += 1,
-            SessionDependency::Key => self.key_dependency_count += 1,
+            SessionDependency::NamedKey | SessionDependency::Key => self.key_dependency_count += 1,
         }
     }
 
@@ -98,7 +107,7 @@ impl ReopenState {
         match dependency {
             SessionDependency::None => {}
             SessionDependency::Opaque => self.opaque_dependency_count -= 1,
-            SessionDependency::Key => self.key_dependency_count -= 1,
+            SessionDependency::NamedKey | SessionDependency::Key => self.key_dependency_count -= 1,
         }
     }
 

@@ -8,6 +8,7 @@ mod blocking;
 mod call;
 mod call_harness;
 mod call_properties;
+mod connect;
 #[cfg(feature = "serde")]
 mod custom_machine;
 mod dispatcher;

@@ -85,7 +85,7 @@ fn write_that_is_held_back_too_long_is_rejected_unsent() {
     let mut leader = SlowLeader::start(&[3 << 20, 3 << 20, 1], || Reaction::Ignore);
     leader.next_write(at_ms(4000));
     leader.next_write(at_ms(4000));
-    assert_eq!(leader.dispatcher.in_flight_count, 2);
+    assert_eq!(leader.dispatcher.in_flight.count, 2);
     leader.dispatcher.handle_timeout(at_ms(5999));
     assert!(leader.dispatcher.take_completed().is_none());
     leader.dispatcher.handle_timeout(at_ms(6000));
@@ -114,11 +114,11 @@ fn rejected_pipeline_is_resent_gradually() {
     leader.exchange_until(Time::ZERO, Dispatcher::is_backing_off);
     leader.dispatcher.handle_timeout(at_ms(1000));
     leader.dispatcher.send(at_ms(1000));
-    assert_eq!(leader.dispatcher.in_flight_count, 32);
+    assert_eq!(leader.dispatcher.in_flight.count, 32);
     leader.exchange_until(at_ms(1000), |dispatcher| dispatcher.completed.len() == 40);
-    assert_eq!(leader.dispatcher.in_flight_count, 42);
+    assert_eq!(leader.dispatcher.in_flight.count, 42);
     // A read doesn't wait for the limit.
     leader.dispatcher.submit(ClientRequest::status(), 200, at_ms(1000), TIMEOUT);
     leader.dispatcher.send(at_ms(1000));
-    assert_eq!(leader.dispatcher.in_flight_count, 161);
+    assert_eq!(leader.dispatcher.in_flight.count, 161);
 }

@@ -179,7 +179,7 @@ fn node_specific_request_stays_on_slow_node_after_election() {
     }
     reader.get(&[b"k"]).unwrap();
     client.dispatcher.handle_stall(Time::ZERO + FOREVER / 100);
-    assert_eq!(client.dispatcher.in_flight_count, 1);
+    assert_eq!(client.dispatcher.in_flight.count, 1);
 }
 
 #[test]
@@ -192,4 +192,28 @@ fn node_is_pinged_during_a_long_read() {
     let read = ClientRequest::execute_read(b"", Consistency::Lease).unwrap();
     assert!(matches!(node.client(FOREVER).execute(read), Ok(ReplyBody::Answer { .. })));
     assert_eq!(node.hellos().len(), 1);
+}
+
+#[cfg(feature = "tokio")]
+#[tokio::test]
+async fn only_the_writes_already_sent_wait_for_the_old_leader() {
+    let probed = ProbedNode::start(0);
+    let old_leader = FakeNode::start(|_| Reaction::Ignore);
+    let node1 = Endpoint { node: NodeId::new(1), ..old_leader.endpoint() };
+    let options = Options { timeout: FOREVER, ..Options::new(vec![node1, probed.node.endpoint()]) };
+    let client = crate::AsyncClient::with_preferred_node(options.into(), NodeId::new(1));
+    let (writer, reader) = (client.clone(), client.clone());
+    let stranded = tokio::spawn(async move { writer.put(b"k", b"old").await });
+    let read = tokio::spawn(async move { reader.get_one(b"k").await });
+    while old_leader.request_count() < 2 {
+        tokio::task::yield_now().await;
+    }
+    probed.leader_id.store(2, Ordering::Relaxed);
+    assert_eq!(read.await.unwrap().unwrap().answer, None);
+    assert_eq!(client.put(b"k", b"new").await.unwrap().id.index, Index(2));
+    assert!(!stranded.is_finished());
+    // The stranded write still has its connection, and is never sent to the new leader.
+    old_leader.close_connections();
+    assert!(matches!(stranded.await.unwrap(), Err(crate::ClientError::Unknown(_))));
+    assert_eq!(probed.node.command_names(), ["put"]);
 }

@@ -1,6 +1,7 @@
 //! The replicated settings. They influence the results of commands, so they must be the same on
 //! every replica.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::BufMut;
@@ -63,6 +64,11 @@ impl Default for Settings {
 }
 
 impl Settings {
+    /// The valid timeouts of a session.
+    #[doc(hidden)]
+    pub const SESSION_TIMEOUTS: RangeInclusive<Duration> =
+        MIN_SESSION_TIMEOUT..=MAX_SESSION_TIMEOUT;
+
     /// Encodes the settings for a settings entry or the bootstrap entry: format version (1 byte,
     /// always 1), session timeout in nanoseconds (8), session limit (4), response cache limit (8).
     #[must_use]
@@ -81,7 +87,7 @@ impl Settings {
         let mut reader = reader_after_tag(FORMAT_VERSION, "layout", bytes)?;
         let nanoseconds = reader.u64("session timeout")?;
         let session_timeout = Duration::from_nanos(nanoseconds);
-        if !(MIN_SESSION_TIMEOUT..=MAX_SESSION_TIMEOUT).contains(&session_timeout) {
+        if !Settings::SESSION_TIMEOUTS.contains(&session_timeout) {
             return Err(reader.invalid("session timeout", 8, nanoseconds));
         }
         let max_sessions = reader.u32("sessions")?;

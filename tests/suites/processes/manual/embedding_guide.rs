@@ -30,13 +30,15 @@ const PAGES_WITH_RUST: [&str; 3] = [
 ];
 
 /// Examples that this suite runs, and files with doctests.
-const TESTED_SOURCES: [&str; 10] = [
-    "examples/cache.rs",
-    "examples/counter.rs",
+const TESTED_SOURCES: [&str; 12] = [
     "examples/keys.rs",
     "examples/ledger/machine.rs",
     "examples/ledger/main.rs",
+    "src/client/asynchronous/key_guard.rs",
+    "src/client/asynchronous/lock.rs",
     "src/client/asynchronous/mod.rs",
+    "src/client/asynchronous/one_write.rs",
+    "src/client/asynchronous/watch.rs",
     "src/client/blocking/mod.rs",
     "src/client/blocking/keys.rs",
     "src/client/blocking/lock.rs",

@@ -1,0 +1,82 @@
+//! Tests of the async client's guards for locks and keys.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use raft_client::{AsyncClient, Lock, WatchStart};
+use raft_state::kv::Scan;
+use raft_test_cluster::harness::{Cluster, ClusterSpec};
+use rustix::process::Signal;
+
+use super::connect::nodes;
+
+/// Longer than a test may run.
+const FOREVER: Duration = Duration::from_secs(3600);
+
+async fn start() -> (Cluster, AsyncClient) {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::STABLE_LEADER);
+    let client = AsyncClient::connect(nodes(&cluster)).await.unwrap();
+    (cluster, client)
+}
+
+async fn wait_for_key_count(client: &AsyncClient, count: usize) {
+    while client.scan(&Scan::ALL).await.unwrap().answer.records.len() != count {}
+}
+
+#[tokio::test]
+async fn lock_passes_on_when_dropped_and_a_cancelled_waiter_leaves() {
+    let (cluster, client) = start().await;
+    let first = client.lock("l", "", FOREVER).await.unwrap();
+    let first_token = first.token();
+    {
+        let mut cancelled = pin!(client.lock("l", "", FOREVER));
+        tokio::select! {
+            result = &mut cancelled => panic!("the lock is held: {result:?}"),
+            () = wait_for_key_count(&client, 2) => {}
+        }
+    }
+    wait_for_key_count(&client, 1).await;
+
+    let mut second = pin!(client.lock("l", "", FOREVER));
+    tokio::select! {
+        result = &mut second => panic!("the lock is held: {result:?}"),
+        () = wait_for_key_count(&client, 2) => drop(first),
+    }
+    let second = second.await.unwrap();
+    assert!(second.token() > first_token);
+
+    let mut blocking = Lock::enqueue(cluster.retrying_options(), b"l", b"", FOREVER).unwrap();
+    assert!(!blocking.acquire(Duration::ZERO).unwrap());
+    second.release().await.unwrap();
+    assert!(blocking.acquire(Duration::ZERO).unwrap());
+}
+
+#[tokio::test]
+async fn key_outlives_its_ttl_and_its_loss_is_signalled_without_the_cluster() {
+    let (mut cluster, client) = start().await;
+    let ttl = Duration::from_secs(4);
+    let guard = client.put_ephemeral("k", "v", ttl).await.unwrap();
+    // A key that nothing renews shows when the TTL has passed in the cluster.
+    let expiry = raft_state::kv::ExpiryPolicy::TimeToLive(ttl);
+    let written = client.put_with_expiry(b"timer", b"", expiry).await.unwrap().id.index;
+    let mut timer = client.watch("timer", WatchStart::At(written.next())).await.unwrap();
+    timer.next().await.unwrap().unwrap();
+    assert!(client.get_one(b"k").await.unwrap().answer.is_some() && !guard.is_lost());
+
+    cluster.ids().for_each(|id| cluster.node(id).freeze());
+    guard.lost().await;
+    cluster.ids().for_each(|id| cluster.node(id).signal(Signal::CONT));
+    let patient = AsyncClient::new(cluster.retrying_options());
+    wait_for_key_count(&patient, 0).await;
+    assert!(guard.is_lost());
+}
+
+#[tokio::test]
+async fn overwritten_key_is_lost_and_stays_with_its_new_owner() {
+    let (_cluster, client) = start().await;
+    let old = client.put_ephemeral("k", "old", Duration::from_secs(3)).await.unwrap();
+    let _new = client.put_ephemeral("k", "new", FOREVER).await.unwrap();
+    old.lost().await;
+    old.release().await.unwrap();
+    assert_eq!(client.get_one(b"k").await.unwrap().answer.unwrap().value, b"new");
+}
