@@ -62,7 +62,7 @@ async fn run_jobs(client: AsyncClient, config: Config) -> Result<u64, Error> {
         let lock = client.lock("job", "", TTL).await?;
         let token = lock.token().to_string();
         tokio::select! {
-            result = client.put(b"last-job", token.as_bytes()) => _ = result?,
+            result = client.put(b"last-job", token.as_bytes()) => { result?; }
             () = lock.lost() => return Err("the lock was lost".into()),
         }
         lock.release().await?;

@@ -21,8 +21,8 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! With the feature `tokio`, `client::AsyncClient` has the same calls, and watches, locks and keys
-//! that live as long as their guard:
+//! With the feature `tokio`, `client::AsyncClient` reads and writes in the same way. It also has
+//! watches, and locks and keys that live as long as their guard:
 //!
 //! ```
 //! # use raft_test_cluster::lone_node;

@@ -1,7 +1,6 @@
 //! A key that lives as long as its guard. A task, the *keeper*, writes the key in a session of its
 //! own, renews that session, and closes it in the end.
 
-use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 use raft_model::{Index, Time, log_target};
@@ -13,7 +12,7 @@ use tokio::time::{sleep, timeout_at};
 use super::AsyncClient;
 use crate::blocking::keys::extract_version;
 use crate::lock_queue::{KeyTtl, lock_lost_error, renewal};
-use crate::request::arguments::check_operation;
+use crate::request::arguments::{check_operation, check_session_ttl};
 use crate::request::outcome::response_decoder;
 use crate::session::managed;
 use crate::{ClientError, Sequencer, TransactionResult, UnknownOutcomeReason, WriteResponse};
@@ -39,6 +38,8 @@ pub struct KeyGuard {
 impl KeyGuard {
     /// Whether the key may be gone: it wasn't renewed in time by this host's clock, or a renewal
     /// found it deleted or overwritten. Once this is true, it stays true.
+    ///
+    /// Renewals are a third of the TTL apart. On Linux, the clock stops while the host is suspended.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         // The borrow keeps the keeper from extending the deadline while the clock is read.
@@ -110,6 +111,7 @@ impl AsyncClient {
         ttl: KeyTtl,
     ) -> Result<KeyGuard, ClientError> {
         check_operation(&Operation::Put { key: &key, value: &value })?;
+        check_session_ttl(ttl.0)?;
         let keeper =
             Keeper { client: self.keeper_client(), sequencer: Sequencer::default(), key, ttl };
         let (started_tx, started_rx) = oneshot::channel();
@@ -120,13 +122,7 @@ impl AsyncClient {
 
     /// The keepers share a connection, on which renewals don't wait behind the application's writes.
     fn keeper_client(&self) -> AsyncClient {
-        let mut shared = self.inner.keeper_client.lock().unwrap_or_else(PoisonError::into_inner);
-        let client = match shared.upgrade() {
-            Some(inner) => AsyncClient { inner, one_write: None },
-            None => self.with_new_connection(self.inner.mode),
-        };
-        *shared = Arc::downgrade(&client.inner);
-        client
+        self.inner.keeper_client.get_or_init(|| self.with_new_connection(self.inner.mode)).clone()
     }
 }
 
@@ -187,8 +183,13 @@ impl Keeper {
         let written_at = WriteResponse::decode(reply, response_decoder(extract_version))?.id.index;
         let mut alive_until = self.ttl.alive_until(sent_at);
         // A failover may have taken longer than the TTL.
+        let deadline = self.client.deadline();
         while alive_until <= Instant::now() {
-            alive_until = self.renew(written_at, deadline).await?;
+            alive_until = self.renew(written_at, deadline).await.map_err(|error| {
+                let text = "the key was written but not renewed in time, so it is being deleted";
+                let reason = UnknownOutcomeReason::Node(text.to_owned());
+                ClientError::unknown(reason, error.attempts().to_vec())
+            })?;
         }
         Ok((written_at, alive_until))
     }

@@ -30,7 +30,7 @@ impl LockGuard {
         self.key.written_at.0
     }
 
-    /// Whether another client may hold the lock now. See [`KeyGuard::is_lost`].
+    /// Whether the lock is known to be lost, as for [`KeyGuard::is_lost`].
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.key.is_lost()

@@ -24,7 +24,7 @@ mod watch_feed;
 
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -127,8 +127,8 @@ struct ClientInner {
     clock: Clock,
     /// The queue to the connection task, which exits after this sender is dropped.
     job_tx: mpsc::Sender<Job>,
-    /// The client that renews keys and locks, while there are any.
-    keeper_client: Mutex<Weak<ClientInner>>,
+    /// The client that renews keys and locks.
+    keeper_client: OnceLock<AsyncClient>,
     /// The session for writes if the application has opened none. It is locked like `session`.
     managed_session: Arc<RwLock<Option<Arc<SequenceWindow>>>>,
     /// The session that the application has opened, if any.
@@ -187,7 +187,7 @@ impl AsyncClient {
             runtime,
             clock,
             job_tx,
-            keeper_client: Mutex::default(),
+            keeper_client: OnceLock::new(),
             managed_session: Arc::default(),
             session: RwLock::default(),
         });
@@ -433,8 +433,7 @@ impl AsyncClient {
     ) -> Result<ReplyBody, ClientError> {
         let deadline = self.deadline();
         if let Some(slot) = &self.one_write {
-            dependency.check_without_session()?;
-            return Box::pin(self.write_once(slot, &make_request, deadline)).await;
+            return Box::pin(self.write_once(slot, dependency, &make_request, deadline)).await;
         }
         let open_session = self.with_deadline(deadline, self.inner.session.read()).await?.clone();
         let Some(window) = open_session else {

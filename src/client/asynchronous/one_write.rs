@@ -6,10 +6,11 @@ use raft_model::Time;
 use raft_wire::ReplyBody;
 use tokio::sync::Mutex;
 
+use super::sequence_window::SequenceWindow;
 use super::{AsyncClient, MakeRequest, NO_BUFFER_LIMIT, SequenceGuard};
 use crate::request::rejection::is_command_result;
 use crate::session::managed::SessionFreshness;
-use crate::session::reopen::is_orphaned_write;
+use crate::session::reopen::{SessionDependency, is_orphaned_write};
 use crate::{ClientError, ClientRequest, RejectionReason, UnknownOutcomeReason};
 
 /// A write that may have taken effect.
@@ -31,9 +32,10 @@ impl AsyncClient {
     /// a cancellation. The write takes effect at most once, and a successful repetition returns its
     /// response. A different write is rejected.
     ///
-    /// Retry promptly, and then drop the client: until the write is resolved, it can hold up the
-    /// writes that follow it. After about a minute of log time, the cluster may have forgotten the
-    /// outcome, and the error [`is_session_ended`](ClientError::is_session_ended).
+    /// Retry promptly. After a minute, the cluster may have forgotten the outcome, and the error
+    /// [`is_session_ended`](ClientError::is_session_ended). In a session from
+    /// [`AsyncClient::open_session`], an unresolved write also blocks all but the next 1,023 writes,
+    /// until you drop this client.
     ///
     /// ```
     /// # use raft_test_cluster::lone_node;
@@ -59,6 +61,7 @@ impl AsyncClient {
     pub(super) async fn write_once(
         &self,
         slot: &Mutex<Option<SentWrite>>,
+        dependency: SessionDependency,
         make_request: &impl MakeRequest,
         deadline: Time,
     ) -> Result<ReplyBody, ClientError> {
@@ -75,13 +78,7 @@ impl AsyncClient {
                 let retry = make_request(Some(seq.session_header()))?;
                 self.execute_with_deadline(retry, deadline).await.map_err(retry_error)
             }
-            None => match self.send_first(&mut slot, make_request, deadline).await {
-                Err(error) if is_orphaned_write(&error) => {
-                    *slot = None;
-                    self.send_first(&mut slot, make_request, deadline).await
-                }
-                result => result,
-            },
+            None => self.send_first(&mut slot, dependency, make_request, deadline).await,
         };
         match &result {
             Ok(reply) => {
@@ -93,28 +90,73 @@ impl AsyncClient {
         result
     }
 
-    /// Records the write in `slot` before sending it, because the caller may cancel at any time.
+    /// Makes the first attempt, in a new session if the current one has ended.
     async fn send_first(
         &self,
         slot: &mut Option<SentWrite>,
+        dependency: SessionDependency,
         make_request: &impl MakeRequest,
         deadline: Time,
     ) -> Result<ReplyBody, ClientError> {
-        let window = self.managed_window(deadline).await?;
-        let seq = self.wait_for_earlier_writes(deadline, Arc::clone(&window).acquire()).await?;
+        let open_session = self.with_deadline(deadline, self.inner.session.read()).await?.clone();
+        let is_managed = open_session.is_none();
+        let window = match open_session {
+            Some(window) => window,
+            None => {
+                dependency.check_without_session()?;
+                self.managed_window(deadline).await?
+            }
+        };
+        let error = match self.send_in(&window, slot, dependency, make_request, deadline).await {
+            Err(error) if is_orphaned_write(&error) => error,
+            result => return result,
+        };
+        *slot = None;
+        window.reopen_state().remove_dependency(dependency);
+        let window = if is_managed {
+            self.managed_window(deadline).await?
+        } else {
+            self.reopen_session(&window, deadline).await.ok_or(error)?
+        };
+        self.send_in(&window, slot, dependency, make_request, deadline).await
+    }
+
+    /// Records the write in `slot` before sending it, because the caller may cancel at any time.
+    async fn send_in(
+        &self,
+        window: &Arc<SequenceWindow>,
+        slot: &mut Option<SentWrite>,
+        dependency: SessionDependency,
+        make_request: &impl MakeRequest,
+        deadline: Time,
+    ) -> Result<ReplyBody, ClientError> {
+        let seq = self.wait_for_earlier_writes(deadline, Arc::clone(window).acquire()).await?;
         let (seq, sent_at) = (Arc::new(seq), self.inner.clock.now());
         let request = make_request(Some(seq.session_header()))?;
         let state = WriteState::Unresolved(Arc::clone(&seq));
         *slot = Some(SentWrite { request: make_request(None)?, state });
+        window.reopen_state().add_dependency(dependency);
+        let mut retirement = Retirement { window, is_due: true };
         let result = self.submit(request, Some(seq), deadline, NO_BUFFER_LIMIT).await;
+        retirement.is_due = matches!(result, Err(ClientError::Unknown(_)));
         let result = result.map(|(reply, _)| reply);
-        let mut freshness = window.freshness();
-        freshness.record(sent_at, &result);
-        if let Err(ClientError::Unknown(_)) = result {
-            // The reserved number stops the window, so the other writes get a new session.
-            *freshness = SessionFreshness::default();
-        }
+        window.freshness().record(sent_at, &result);
         result
+    }
+}
+
+/// Retires a managed session if a write is cancelled or unresolved. Its reserved number would stop
+/// the window, so the other writes need a new session.
+struct Retirement<'a> {
+    window: &'a SequenceWindow,
+    is_due: bool,
+}
+
+impl Drop for Retirement<'_> {
+    fn drop(&mut self) {
+        if self.is_due {
+            *self.window.freshness() = SessionFreshness::default();
+        }
     }
 }
 

@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 
 use super::AsyncClient;
 use super::watch_feed::WatchFeed;
+use crate::request::watch_call::is_cluster_replaced;
 use crate::{
     ClientError, KeyEventKind, Record, RejectionReason, ScanInterruptedError, WatchBatch,
     WatchError,
@@ -96,8 +97,8 @@ impl WatchUpdate {
 ///
 /// If its node fails, the watch resumes at another, without gaps or duplicates.
 /// [`WatchError::Failed`] reports that no node has served it for the client's timeout, and the
-/// stream continues when one does. Any other error ends the stream, unless the watch began with
-/// [`WatchStart::CurrentValues`].
+/// stream continues when one does. Any other error ends the stream. After [`WatchError::Anew`],
+/// you may need a new client too.
 #[derive(Debug)]
 pub struct AsyncWatch {
     updates: mpsc::Receiver<Result<WatchUpdate, WatchError>>,
@@ -125,7 +126,7 @@ impl AsyncClient {
     /// ```
     /// # use raft_test_cluster::lone_node;
     /// # use std::collections::BTreeMap;
-    /// # use raft_node::client::{AsyncClient, WatchStart};
+    /// # use raft_node::client::{AsyncClient, WatchError, WatchStart};
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let client = AsyncClient::connect(lone_node::start().0.to_string()).await?;
@@ -134,7 +135,10 @@ impl AsyncClient {
     /// let mut watch = client.watch("config/", WatchStart::CurrentValues).await?;
     /// # client.put(b"config/b", b"2").await?;
     /// while let Some(update) = watch.next().await {
-    ///     update?.apply_to(&mut cache);
+    ///     match update {
+    ///         Err(WatchError::Failed(error)) => eprintln!("the cache may be stale: {error}"),
+    ///         update => update?.apply_to(&mut cache),
+    ///     }
     /// #   if cache.len() == 2 { break }
     /// }
     /// # Ok(())
@@ -179,10 +183,16 @@ impl AsyncClient {
         let mut needs_values = false;
         loop {
             let update = if needs_values {
-                self.watch_with_values(keys).await.map(|(new_feed, values)| {
-                    (feed, needs_values) = (new_feed, false);
-                    values
-                })
+                match self.watch_with_values(keys).await {
+                    // The client is bound to the old cluster.
+                    Err(WatchError::Failed(error)) if is_cluster_replaced(&error) => {
+                        return sender.send(Err(WatchError::Anew)).await.ok();
+                    }
+                    result => result.map(|(new_feed, values)| {
+                        (feed, needs_values) = (new_feed, false);
+                        values
+                    }),
+                }
             } else {
                 match feed.next_batch().await {
                     Err(WatchError::Gone { .. } | WatchError::Anew) if can_start_over => {

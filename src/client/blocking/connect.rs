@@ -18,9 +18,9 @@ pub(crate) struct ManagedSession {
 impl Client {
     /// Connects to a cluster, given as `"a:3111,b:3111,c:3111"` or as [`Options`](crate::Options).
     ///
-    /// Each write takes effect exactly once, even if the leader fails: the client opens a session
-    /// at its first write, and resends writes in it until the timeout. It also learns the addresses
-    /// of new members while it makes requests.
+    /// Each write of data takes effect exactly once, even if the leader fails: the client opens a
+    /// session at its first write, and resends writes in it until the timeout. It also learns the
+    /// addresses of new members while it makes requests.
     ///
     /// The client replaces that session whenever it likes. To tie keys or other state to a session,
     /// call [`Client::open_session`], whose session then takes the writes.

@@ -13,7 +13,8 @@ pub(crate) fn check_operation(operation: &Operation<'_>) -> Result<(), ClientErr
     check_key(operation.key())?;
     let Some(ExpiryPolicy::TimeToLive(ttl)) = operation.expiry_policy() else { return Ok(()) };
     require(!ttl.is_zero() && ttl <= MAX_TIME_TO_LIVE, || {
-        format!("a TTL must be above zero and at most {} days, not {ttl:?}", days(MAX_TIME_TO_LIVE))
+        let days = MAX_TIME_TO_LIVE.as_secs() / (24 * 3600);
+        format!("a TTL must be above zero and at most {days} days, not {ttl:?}")
     })
 }
 
@@ -35,13 +36,15 @@ pub(crate) fn check_scan(scan: &Scan<'_>) -> Result<(), ClientError> {
     require(scan.limit > 0, || "a scan's limit must be at least 1".to_owned())
 }
 
+/// Zero stands for the cluster's timeout. The upper limit depends on the kind of session.
 pub(crate) fn check_session_timeout(timeout: Option<Duration>) -> Result<(), ClientError> {
-    let (Some(timeout), range) = (timeout, Settings::SESSION_TIMEOUTS) else { return Ok(()) };
-    require(range.contains(&timeout), || {
-        let (min, max) = (range.start(), days(*range.end()));
-        format!(
-            "a session's timeout, or a lock's TTL, must be {min:?} to {max} days, not {timeout:?}"
-        )
+    timeout.filter(|timeout| !timeout.is_zero()).map_or(Ok(()), check_session_ttl)
+}
+
+pub(crate) fn check_session_ttl(ttl: Duration) -> Result<(), ClientError> {
+    let min = *Settings::SESSION_TIMEOUTS.start();
+    require(ttl >= min, || {
+        format!("the TTL of a session, lock or ephemeral key must be at least {min:?}, not {ttl:?}")
     })
 }
 
@@ -53,8 +56,4 @@ fn check_key(key: &[u8]) -> Result<(), ClientError> {
 
 fn require(is_valid: bool, explain: impl FnOnce() -> String) -> Result<(), ClientError> {
     if is_valid { Ok(()) } else { Err(ClientError::invalid_request(explain())) }
-}
-
-const fn days(duration: Duration) -> u64 {
-    duration.as_secs() / (24 * 3600)
 }

@@ -328,7 +328,7 @@ impl WatchCall {
 }
 
 /// Whether only nodes of another cluster have responded.
-fn is_cluster_replaced(error: &ClientError) -> bool {
+pub(crate) fn is_cluster_replaced(error: &ClientError) -> bool {
     let ClientError::Refused(rejected) = error else { return false };
     matches!(rejected.reason, RejectionReason::Door { code: HelloRejection::WRONG_CLUSTER, .. })
 }

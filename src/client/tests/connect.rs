@@ -128,6 +128,14 @@ fn bad_arguments_are_explained_and_not_sent() {
     assert_eq!(node.request_count(), request_count);
 }
 
+#[test]
+fn zero_and_very_long_session_timeouts_are_left_to_the_node() {
+    let node = start_node(Vec::new());
+    let mut client = node.client(LONG_TIMEOUT);
+    client.open_session_for(b"s", Some(Duration::ZERO)).unwrap();
+    client.ensure_session(b"etcd-lease-1", Some(Duration::from_secs(1_000_000_000))).unwrap();
+}
+
 #[cfg(feature = "tokio")]
 mod asynchronous {
     use std::pin::pin;
@@ -188,6 +196,30 @@ mod asynchronous {
         }
         client.put(b"k", b"v").await.unwrap();
         assert_eq!(puts(&node), [(1, 1), (1, 1), (1, 1), (1, 1), (2, 1)]);
+    }
+
+    #[tokio::test]
+    async fn cancelled_single_write_leaves_the_others_a_new_session() {
+        let node = start_node(vec![acknowledge(), Reaction::Ignore]);
+        let client = connect(&node).await;
+        client.put(b"k", b"v").await.unwrap();
+        let write = client.for_one_write();
+        tokio::select! {
+            result = write.put(b"k", b"v") => panic!("{result:?}"),
+            () = async { while puts(&node).len() < 2 { tokio::task::yield_now().await } } => {}
+        }
+        write.put(b"k", b"v").await.unwrap();
+        client.put(b"k", b"v").await.unwrap();
+        assert_eq!(puts(&node), [(1, 1), (1, 2), (1, 2), (2, 1)]);
+    }
+
+    #[tokio::test]
+    async fn single_write_is_fenced_with_the_applications_session() {
+        let node = start_node(vec![forget_session()]);
+        let client = connect(&node).await;
+        client.open_session_for(b"s", Some(LONG_TIMEOUT)).await.unwrap();
+        assert!(client.for_one_write().put(b"k", b"v").await.unwrap_err().is_session_ended());
+        assert_eq!(node.command_names(), ["session_open", "put"]);
     }
 
     /// Each scan finds a later version of one key. Each watch is accepted and cut off, and can't
