@@ -1,12 +1,15 @@
-//! Tests of the aids for authors of new clients: wire tracing, capture decoding, goodbye messages
-//! and the Python example.
+//! Tests of the aids for authors of new clients: wire tracing, capture decoding, goodbye messages,
+//! the test vectors, what the specification promises about a connection, and the Python example.
 
 mod capture;
+mod client_vectors;
+mod connection;
 mod goodbye;
 mod python;
 mod trace;
 
 use std::fs;
+use std::io::{self, Read};
 
 use raft_test_cluster::harness::{ProcessOutput, binary_path, isolated_command, run};
 
@@ -21,6 +24,19 @@ fn request_frame(operation: &[u8]) -> Vec<u8> {
 
 fn ping_frame() -> Vec<u8> {
     request_frame(&[5])
+}
+
+/// The length of the magic with which a hello and its response begin. A frame has none.
+const MAGIC_BYTES: usize = 8;
+
+/// Reads one whole message, whose length field follows `magic_bytes` bytes.
+fn read_message(mut stream: impl Read, magic_bytes: usize) -> io::Result<Vec<u8>> {
+    let mut message = vec![0; magic_bytes + 4];
+    stream.read_exact(&mut message)?;
+    let length = u32::from_le_bytes(*message.last_chunk().expect("the length has been read"));
+    message.resize(length as usize, 0);
+    stream.read_exact(&mut message[magic_bytes + 4..])?;
+    Ok(message)
 }
 
 /// Runs `raft-ctl log wire` on a file with these bytes.
