@@ -269,12 +269,7 @@ impl Machine {
         self.creation_indexes.take();
         self.store_mut().start_entry(entry.id().index, entry.payload());
         if let Some((put, sender)) = PlainPut::from_entry(entry) {
-            let (state, id, time) = (&mut self.state.0, entry.id(), entry.time());
-            // The first call gets a copy of the code without sessions and users.
-            let id = match (put.session, sender) {
-                (None, None) => PlainPut { session: None, ..put }.apply(state, None, id, time, out),
-                _ => put.apply(state, sender, id, time, out),
-            };
+            let id = put.apply(&mut self.state.0, sender, entry.id(), entry.time(), out);
             return Ok(ApplyResult::Answered { id });
         }
         self.decode_and_apply(entry, out)

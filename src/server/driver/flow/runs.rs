@@ -105,12 +105,7 @@ impl<'a> RunAppender<'a> {
     /// Appends writes from the front of `reader`, and returns their size.
     pub(crate) fn append_buffered(mut self, reader: &mut FrameReader) -> Load {
         reader.consume_writes(|write| {
-            let waiter = self.rules.waiter(write);
-            // The first call gets a copy of the code without sessions.
-            match session_of(write.command) {
-                None => self.append(waiter, write.command, None),
-                session => self.append(waiter, write.command, session),
-            }
+            self.append(self.rules.waiter(write), write.command, session_of(write.command))
         });
         self.size
     }
