@@ -16,6 +16,8 @@
 //! [`EventDefinition`] explains them. [`log_event!`] logs an event.
 
 use std::fmt;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use log::{Level, Log, Metadata, Record};
 
@@ -171,8 +173,8 @@ pub struct EventDefinition {
 
 impl EventDefinition {
     /// Returns a logger that sets a record's message to the event's name, and passes the record to
-    /// the global logger. Loggers get the name from `record.args().as_str()`, which would be `None`
-    /// for a formatted message.
+    /// the global logger or the [sink](set_event_sink). They get the name from
+    /// `record.args().as_str()`, which would be `None` for a formatted message.
     #[must_use]
     pub fn logger(&self) -> impl Log + use<> {
         NamingLogger(self.message)
@@ -187,6 +189,21 @@ impl EventDefinition {
     }
 }
 
+static EVENT_SINK: OnceLock<fn(&Record<'_>)> = OnceLock::new();
+static LOGGER_READS_EVENTS: AtomicBool = AtomicBool::new(false);
+
+/// Sends all events to `sink` instead of the global logger, which belongs to an application and may
+/// ignore their fields. Only the first call has an effect.
+pub fn set_event_sink(sink: fn(&Record<'_>)) {
+    EVENT_SINK.get_or_init(|| sink);
+}
+
+/// Declares that the global logger is one of this project's, which needs each event's name and
+/// fields. Events then bypass the [sink](set_event_sink).
+pub fn bypass_event_sink() {
+    LOGGER_READS_EVENTS.store(true, Ordering::Relaxed);
+}
+
 struct NamingLogger(fn() -> fmt::Arguments<'static>);
 
 impl Log for NamingLogger {
@@ -195,7 +212,11 @@ impl Log for NamingLogger {
     }
 
     fn log(&self, record: &Record<'_>) {
-        log::logger().log(&record.to_builder().args(self.0()).build());
+        let event = record.to_builder().args(self.0()).build();
+        match EVENT_SINK.get() {
+            Some(sink) if !LOGGER_READS_EVENTS.load(Ordering::Relaxed) => sink(&event),
+            _ => log::logger().log(&event),
+        }
     }
 
     fn flush(&self) {}

@@ -12,8 +12,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use log::Record;
 use log::kv::Value;
+use log::{Log, Record};
 use raft_model::events::LogEvent;
 use raft_model::{AuditActor, AuditKind, AuditRecord, Time};
 
@@ -158,7 +158,7 @@ pub fn log_audit_event(
     // The `log` macros only accept a fixed list of fields.
     let mut record = Record::builder();
     record.target(target).level(level).key_values(&pairs);
-    log::logger().log(&record.args(format_args!("{event}")).build());
+    event.definition().logger().log(&record.build());
 }
 
 fn value_or_dash(text: &str) -> Value<'_> {

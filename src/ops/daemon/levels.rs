@@ -57,6 +57,7 @@ pub(super) fn install(output: Logger, recorder: Option<Logger>, initial_filter: 
         current_filter,
     });
     log::set_logger(logger).expect("no other logger is installed");
+    raft_model::events::bypass_event_sink();
     logger.update_max_level(max_level);
 }
 

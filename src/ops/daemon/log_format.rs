@@ -73,8 +73,27 @@ pub fn write_text_event(
     // An empty style means that colors are disabled.
     let bold = if style == Style::new() { style } else { Style::new().effects(Effects::BOLD) };
     write!(out, "{time} {style}{level:<5}{style:#} {label} {term} {role:<9} ")?;
+    write_message(out, bold, matches!(source, EventSource::Node { .. }), record, &fields)
+}
+
+/// Returns the part of a node's text line that follows the time, level, node, term and role.
+#[must_use]
+pub fn format_event_message(record: &Record<'_>) -> String {
+    let fields = EventFields::from_record(record).without_os_error_codes();
+    let mut line = Vec::new();
+    write_message(&mut line, Style::new(), true, record, &fields)
+        .expect("writing to a Vec can't fail");
+    String::from_utf8_lossy(line.trim_ascii_end()).into_owned()
+}
+
+fn write_message(
+    out: &mut impl Write,
+    bold: Style,
+    is_node: bool,
+    record: &Record<'_>,
+    fields: &EventFields,
+) -> io::Result<()> {
     let event = record.args().to_string();
-    let is_node = matches!(source, EventSource::Node { .. });
     if is_node && let Some(sentence) = describe_event(&event, &|name| fields.get(name)) {
         write!(out, "{bold}{}{bold:#}", EscapeControl(&sentence.text))?;
         write!(out, " [{}]", EscapeControl(&event))?;

@@ -7,7 +7,7 @@
 use std::io::{Read, Write};
 
 use log::kv::Value;
-use log::{Level, Record, log_enabled};
+use log::{Level, Log, Record, log_enabled};
 use raft_model::events::LogEvent;
 use raft_model::log_target::{HEARTBEAT, WIRE};
 use raft_wire::{CaptureReader, DescribeFn, Frame, MessageSummary, SummaryValue, WireError};
@@ -95,13 +95,8 @@ fn log_message<S: Read + Write>(
     ];
     pairs.extend(summary.fields.iter().map(|(name, field)| (*name, to_log_value(field))));
     // The `log` macros accept only a fixed list of key-value pairs.
-    log::logger().log(
-        &Record::builder()
-            .target(target)
-            .level(Level::Trace)
-            .args(format_args!("{event}"))
-            .key_values(&pairs.as_slice())
-            .build(),
+    event.definition().logger().log(
+        &Record::builder().target(target).level(Level::Trace).key_values(&pairs.as_slice()).build(),
     );
 }
 

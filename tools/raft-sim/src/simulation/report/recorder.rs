@@ -38,6 +38,8 @@ struct RecordingLogger;
 pub(crate) fn start(keeps_lines: bool) {
     // If a logger is already installed, it is this one.
     let _ = log::set_logger(&RecordingLogger);
+    // An application's tests may run embedded nodes in the same process.
+    raft_model::events::bypass_event_sink();
     log::set_max_level(LevelFilter::Debug);
     RECORDING.set(Recording { keeps_lines, ..Recording::default() });
 }
