@@ -34,7 +34,7 @@ pub use bootstrap::may_be_undecided;
 pub use connections::connection::{ConnectionId, DialTarget};
 pub use data::custom_machine::INCONSISTENT_MACHINE_REASON;
 pub use data::directory::{BlankDirectory, BootstrappedDirectory, DataDirectory, open_on_disk};
-pub use driver::{Job, JobReport, MachineType};
+pub use driver::{Job, JobReport, LocalReads, MachineType};
 pub use exit::ExitReason;
 pub use io_trait::{
     DiskWorkers, FileWorkerFn, Io, LineageWorkerFn, LogWorkerFn, Readiness, WorkerReport,

@@ -1,12 +1,19 @@
 //! Runs a node inside your own process. The node handles no signals and installs no logger; its
 //! events go to the [`log`] crate. The [crate documentation](crate) has an example.
+//!
+//! - [`Node`] starts and stops the node, and gives you clients and [local reads](Node::read).
+//! - [`Leadership`] tells your application when to do work that only the leader should do.
+//! - [`TestCluster`] runs a whole cluster in a test.
 
-mod exit_latch;
+mod leadership;
+mod local_reads;
+mod logging;
+mod monitor;
+mod progress;
 mod settings;
+mod test_cluster;
 
-use std::cell::OnceCell;
 use std::io::{self, Write};
-use std::marker::PhantomData;
 use std::net::Shutdown;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
@@ -14,20 +21,24 @@ use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
 use std::thread::{self, JoinHandle};
 
-use env_logger::Logger;
-use log::{Level, Log, Metadata, Record};
+use log::Level;
 use mio::net::UnixStream;
-use raft_client::{Client, ClientAuth, ClientAuthFiles};
+use raft_client::{Client, ClientAuth, ClientAuthFiles, ClientSetup};
 use raft_model::events::{LogEvent, log_event};
 use raft_model::log_target;
 use raft_model::{Index, NodeId, Term};
-use raft_ops::config::NO_FILE;
-use raft_ops::daemon::{EventSource, RECORDER_TARGET};
+use raft_ops::config::{LoadedConfig, NO_FILE};
+use raft_ops::daemon::EventSource;
 use raft_server::{BootstrapMode, EmbeddedHooks, ExitReason, MachineType, Signals, StartOptions};
+use raft_state::machine::custom::StateMachineAdapter;
 use raft_state::machine::{Machine, StateMachine};
 
-use self::exit_latch::ExitLatch;
+pub use self::leadership::Leadership;
+use self::local_reads::Inspector;
+pub use self::logging::recording_logger;
+use self::progress::{Progress, Status};
 use self::settings::InlineConfig;
+pub use self::test_cluster::TestCluster;
 #[doc(hidden)]
 pub use self::{NodeStoppedError as Stopped, recording_logger as recording};
 
@@ -49,9 +60,13 @@ pub struct Options {
     pub access: Option<ClientAuth>,
     /// Called with `(is_leader, term)` whenever the node's role or term changes. It runs on the
     /// event loop, so it must not block. A leader may have been deposed without knowing it yet.
+    ///
+    /// **A new leader may not have applied its log yet**, so its state can be outdated or empty. To
+    /// act as the leader, wait for a [`Leadership`] instead.
     pub on_leadership: Box<dyn FnMut(bool, Term) + Send>,
     /// Called with the last applied index after each batch. A stale query on this node then
-    /// reflects at least that entry. It must not block.
+    /// reflects at least that entry. It must not block. To wait for one entry, use
+    /// [`Node::wait_for_applied`].
     pub on_applied: Box<dyn FnMut(Index) + Send>,
     /// Returns custom metrics as complete lines in the Prometheus text format. They are appended to
     /// the node's metrics at `/metrics` and in [`Node::metrics`]. It must not block.
@@ -96,7 +111,8 @@ impl Options {
 #[error("{text}")]
 #[non_exhaustive]
 pub struct NodeStoppedError {
-    /// The exit code that `raft` would return for this error.
+    /// The exit code that `raft` would return for this error. It is 0 if a call has failed because
+    /// the node was shut down.
     pub code: u8,
     /// What failed, what that means for the data, and what to do.
     pub text: String,
@@ -105,6 +121,25 @@ pub struct NodeStoppedError {
 impl From<ExitReason> for NodeStoppedError {
     fn from(exit: ExitReason) -> NodeStoppedError {
         NodeStoppedError { code: exit.code(), text: exit.to_string() }
+    }
+}
+
+/// Why a blocking wait has failed.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum WaitError {
+    /// The timeout has passed. You can wait again.
+    #[error("the wait has timed out")]
+    TimedOut,
+    /// The node has stopped.
+    #[error("the node has stopped: {0}")]
+    Stopped(NodeStoppedError),
+}
+
+impl WaitError {
+    /// Converts the result of a wait, which is `None` after a timeout.
+    fn check<T>(result: Option<Result<T, NodeStoppedError>>) -> Result<T, WaitError> {
+        result.ok_or(WaitError::TimedOut)?.map_err(WaitError::Stopped)
     }
 }
 
@@ -117,10 +152,11 @@ pub struct Node<M> {
     metrics_tx: Sender<Sender<String>>,
     id: NodeId,
     thread: JoinHandle<()>,
-    exit_latch: Arc<ExitLatch>,
+    progress: Arc<Progress>,
     /// The options and credentials for the node's clients.
-    client_setup: raft_client::ClientSetup,
-    machine: PhantomData<fn() -> M>,
+    client_setup: ClientSetup,
+    /// `None` for the key-value store.
+    inspector: Option<Inspector<M>>,
 }
 
 impl<M: Machine> Node<M> {
@@ -130,36 +166,49 @@ impl<M: Machine> Node<M> {
     /// A disk-based state machine may keep its files in the `machine` subdirectory of the node's
     /// data directory.
     pub fn start_with(options: Options, machine: M) -> Result<Node<M>, NodeStoppedError> {
-        Node::launch(options, MachineType::custom(machine))
+        let inspector: Inspector<M> = |machine, read| machine.inspect::<M, ()>(read);
+        Node::launch(options, MachineType::custom(machine), Some(inspector))
     }
 }
 
 impl<M: StateMachine> Node<M> {
     /// Like [`Node::start_with`], with the state machine's `Default` as the initial state.
     pub fn start(options: Options) -> Result<Node<M>, NodeStoppedError> {
-        Node::launch(options, MachineType::of::<M>())
+        let inspector: Inspector<M> =
+            |machine, read| machine.inspect(|adapter: &StateMachineAdapter<M>| read(&adapter.0));
+        Node::launch(options, MachineType::of::<M>(), Some(inspector))
     }
 }
 
 impl<M> Node<M> {
-    fn launch(options: Options, machine: MachineType) -> Result<Node<M>, NodeStoppedError> {
+    fn launch(
+        options: Options,
+        machine: MachineType,
+        inspector: Option<Inspector<M>>,
+    ) -> Result<Node<M>, NodeStoppedError> {
+        logging::route_events();
         let config_error = |text: String| NodeStoppedError::from(ExitReason::Configuration(text));
         let (loaded_config, overrides) = settings::load(&options).map_err(config_error)?;
         let Options { config: config_path, node, join, access: auth, .. } = options;
-        let Options { on_leadership, on_applied, own_metrics: custom_metrics, .. } = options;
-        let hooks = EmbeddedHooks { on_leadership, on_applied, custom_metrics };
         let local_node =
             raft_server::find_node(&loaded_config.config, &node).map_err(config_error)?.clone();
+        let client_setup = client_setup(&loaded_config, auth).map_err(config_error)?;
 
-        let auth = match auth {
-            Some(auth) => auth,
-            None => ClientAuthFiles::default()
-                .load(Some(loaded_config.tls()))
-                .map_err(|error| config_error(error.to_string()))?,
+        let progress = Arc::new(Progress::default());
+        let Options { on_leadership, mut on_applied, own_metrics: custom_metrics, .. } = options;
+        let (applied_progress, leader_progress) = (Arc::clone(&progress), Arc::clone(&progress));
+        let hooks = EmbeddedHooks {
+            on_leadership,
+            on_applied: Box::new(move |index| {
+                applied_progress.applied.update(|applied| applied.index = index);
+                on_applied(index);
+            }),
+            custom_metrics,
+            on_ready_term: Box::new(move |term| {
+                leader_progress.status.update(|status| status.ready_term = term);
+            }),
+            local_reads: progress.reads.clone(),
         };
-        let auth = auth.cluster_id(loaded_config.config.cluster.cluster_id);
-        let client_setup =
-            raft_client::Options::from_config(&loaded_config.config).with_auth(&auth);
 
         let system_error = |error| ExitReason::System { resource: "to start a node", error };
         let (control_socket, control_receiver) = UnixStream::pair().map_err(system_error)?;
@@ -184,17 +233,9 @@ impl<M> Node<M> {
             let source = EventSource::Node { id: local_node.id, label: local_node.label };
             run_event_loop(start_options, source, signals)
         };
-        let exit_latch = Arc::new(ExitLatch::default());
-        let thread = spawn_event_loop(run, Arc::clone(&exit_latch)).map_err(system_error)?;
-        let node = Node {
-            control_socket,
-            metrics_tx,
-            id,
-            thread,
-            exit_latch,
-            client_setup,
-            machine: PhantomData,
-        };
+        let thread = spawn_event_loop(run, Arc::clone(&progress)).map_err(system_error)?;
+        let node =
+            Node { control_socket, metrics_tx, id, thread, progress, client_setup, inspector };
         if listening_rx.recv().is_ok() {
             return Ok(node);
         }
@@ -239,27 +280,31 @@ impl<M> Node<M> {
     pub fn metrics(&self) -> Option<String> {
         let (response_tx, response_rx) = channel();
         self.metrics_tx.send(response_tx).ok()?;
+        self.wake_event_loop();
+        response_rx.recv().ok()
+    }
+
+    fn wake_event_loop(&self) {
         // If the socket is full or closed, the event loop is awake anyway.
         let _ = (&self.control_socket).write(&[0]);
-        response_rx.recv().ok()
     }
 
     /// Whether the node has stopped. [`Node::wait`] and [`Node::shut_down`] then return the reason.
     #[must_use]
     pub fn has_stopped(&self) -> bool {
-        self.exit_latch.is_set()
+        self.progress.status.lock().exit.is_some()
     }
 
     /// Blocks until the node has stopped: by itself, which is an error, or after [`Node::begin_shutdown`].
     pub fn wait(&self) -> Result<(), NodeStoppedError> {
-        self.exit_latch.wait()
+        self.progress.status.wait(Status::exit_result)
     }
 
     /// The async version of [`Node::wait`]. The future can be dropped at any time. Requires the
     /// `tokio` feature.
     #[cfg(feature = "tokio")]
     pub async fn stopped(&self) -> Result<(), NodeStoppedError> {
-        self.exit_latch.wait_async().await
+        self.progress.status.wait_async(Status::exit_result).await
     }
 
     /// Like [`Node::shut_down`], but doesn't wait, so it can be called while other threads are
@@ -275,19 +320,31 @@ impl<M> Node<M> {
         self.begin_shutdown();
         // The thread catches its panics.
         let _ = self.thread.join();
-        self.exit_latch.wait()
+        self.progress.status.wait(Status::exit_result)
     }
 }
 
-/// Spawns the event loop thread, which sets `exit_latch` when it exits, even after a panic.
+/// Returns the options and credentials for a node's clients.
+fn client_setup(loaded: &LoadedConfig, auth: Option<ClientAuth>) -> Result<ClientSetup, String> {
+    let auth = match auth {
+        Some(auth) => auth,
+        None => ClientAuthFiles::default()
+            .load(Some(loaded.tls()))
+            .map_err(|error| error.to_string())?,
+    };
+    let auth = auth.cluster_id(loaded.config.cluster.cluster_id);
+    Ok(raft_client::Options::from_config(&loaded.config).with_auth(&auth))
+}
+
+/// Spawns the event loop thread, which records its exit in `progress`, even after a panic.
 fn spawn_event_loop(
     run: impl FnOnce() -> ExitReason + Send + 'static,
-    exit_latch: Arc<ExitLatch>,
+    progress: Arc<Progress>,
 ) -> io::Result<JoinHandle<()>> {
     thread::Builder::new().name("raft".to_owned()).spawn(move || {
         let on_panic = |_| ExitReason::Panic("the node's event loop has panicked".to_owned());
         let exit = catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(on_panic);
-        exit_latch.set(exit);
+        progress.finish(&exit.into());
     })
 }
 
@@ -298,11 +355,7 @@ fn run_event_loop(
     signals: Signals,
 ) -> ExitReason {
     let recorder = start_options.recorder.clone();
-    // From now on, a logger wrapped by `recording_logger` forwards this thread's events to this
-    // node's event files.
-    RECORDER.with(|slot| {
-        slot.get_or_init(|| recorder.logger(source));
-    });
+    logging::set_thread_recorder(recorder.logger(source));
     let exit = raft_server::run_with_signals(start_options, signals);
     let level = if matches!(exit, ExitReason::Clean) { Level::Info } else { Level::Error };
     log_event!(LogEvent::Stopped, target: log_target::EMBEDDED, level: level; code = exit.code(),
@@ -314,47 +367,4 @@ fn run_event_loop(
         recorder.join();
     }
     exit
-}
-
-thread_local! {
-    /// Records the events of the node whose event loop runs on this thread.
-    static RECORDER: OnceCell<Logger> = const { OnceCell::new() };
-}
-
-/// Wraps your logger, so that the nodes in this process also record their events for
-/// `raft-ctl explain` and `raft-ctl events`. Some events are at debug level, so
-/// [`log::set_max_level`] should allow that level. Your logger still receives only the records that
-/// it has [enabled](Log::enabled).
-pub fn recording_logger(logger: impl Log + 'static) -> Box<dyn Log> {
-    Box::new(RecordingLogger(logger))
-}
-
-struct RecordingLogger<L>(L);
-
-impl<L: Log> Log for RecordingLogger<L> {
-    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        // Events with this target are only for the node's event files, never for the application's
-        // log.
-        metadata.target() != RECORDER_TARGET && self.0.enabled(metadata)
-    }
-
-    fn log(&self, record: &Record<'_>) {
-        // Record only this crate's events. The application's hooks run on the same thread, and may
-        // log too.
-        if record.target().starts_with("raft_node::") {
-            // This fails only on an exiting thread, which has nothing more to record.
-            let _ = RECORDER.try_with(|slot| {
-                if let Some(recorder) = slot.get() {
-                    recorder.log(record);
-                }
-            });
-        }
-        if self.enabled(record.metadata()) {
-            self.0.log(record);
-        }
-    }
-
-    fn flush(&self) {
-        self.0.flush();
-    }
 }

@@ -70,7 +70,7 @@ pub use self::service::{
     ResponseParts, SnapshotLoader, StateGrowth, StateUsage, StoreFactory, StreamContext,
     StreamService, StreamingResponse, TryReadError, check_last_applied, executor_job,
 };
-pub use self::service::{MachineState, MachineType};
+pub use self::service::{LocalReads, MachineState, MachineType};
 use self::snapshots::SnapshotManager;
 pub use self::snapshots::SnapshotPolicy;
 pub use self::status::{Metrics, PendingWork};

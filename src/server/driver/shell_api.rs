@@ -2,11 +2,12 @@
 //! `DriverInput`. Most delegate to a component, where they are documented.
 
 use std::any::Any;
+use std::sync::Arc;
 use std::time::Duration;
 
 use raft_consensus::Raft;
 use raft_model::events::LogEvent;
-use raft_model::{BootstrapEntry, LogTime, NodeId, PermissionEntries, Time};
+use raft_model::{BootstrapEntry, LogTime, NodeId, PermissionEntries, Term, Time};
 use raft_ops::config::MaxArchiveAge;
 use raft_state::machine::state::CommonState;
 use raft_storage::{LineageWork, MetadataUpdate, Quarantine};
@@ -16,7 +17,7 @@ use super::Driver;
 use super::consensus::{ClientId, NodeLimits};
 use super::members::{DataLoss, JoinError, JoiningNode, LinkFailureKind};
 use super::replica::ReplayProgress;
-use super::service::MachineType;
+use super::service::{LocalReads, MachineType};
 use crate::identity::conflicts::IdConflictKind;
 
 /// Settings and measurements.
@@ -144,6 +145,21 @@ impl Driver {
     /// A lower bound on the age of the archive (the continuous backup), if there is one.
     pub(crate) fn archive_age(&self) -> Option<Duration> {
         self.log.archive_age(&self.consensus)
+    }
+}
+
+/// Support for an application that embeds the node.
+impl Driver {
+    /// The term that this node leads, once its state machine has applied an entry of that term, and
+    /// with it every earlier entry. `None` from the start of a shutdown.
+    pub(crate) fn ready_leader_term(&self) -> Option<Term> {
+        let term = self.raft().leadership_term()?;
+        let is_current = self.raft().has_committed_in_term() && self.state().applied().term == term;
+        (is_current && !self.consensus.is_stopping()).then_some(term)
+    }
+
+    pub(crate) fn schedule_local_reads(&mut self, reads: Arc<dyn LocalReads>) {
+        self.execution.schedule_local_reads(reads);
     }
 }
 

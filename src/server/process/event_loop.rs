@@ -246,9 +246,13 @@ impl EventLoop {
         if let Some(used_bytes) = self.resources.memory_sampler.sample(self.server.now) {
             self.server.record_memory_usage(used_bytes);
         }
+        if let Some(reads) = self.resources.signals.waiting_local_reads() {
+            self.server.schedule_local_reads(reads);
+        }
         self.server.finish_iteration()?;
         self.notify_applied();
         let server = &self.server;
+        self.resources.signals.notify_ready_term(|| server.driver()?.ready_leader_term());
         let view = || server.monitoring_view(self.resources.signals.custom_metrics());
         self.resources.http.run_round(server.now, |endpoint| {
             let progress =

@@ -1,10 +1,11 @@
 //! Buffers signals from process start until the event loop handles them.
 //!
 //! An *embedded* node runs inside another application and receives no signals. `Signals` is then
-//! its whole link to that application: a stop socket, callbacks and metrics requests.
+//! its whole link to that application: a stop socket, callbacks, local reads and metrics requests.
 
 use std::io;
 use std::mem;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender};
 
 use mio::net::UnixStream;
@@ -12,6 +13,7 @@ use mio::{Interest, Registry, Token};
 use raft_model::{Index, Term};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
+use crate::driver::LocalReads;
 use crate::exit::ExitReason;
 
 /// Catches and buffers SIGTERM, SIGINT and SIGHUP, which would otherwise terminate the process.
@@ -22,11 +24,15 @@ pub struct Signals {
 }
 
 /// Callbacks from the event loop into the embedding application. `embedded::Options` documents
-/// them.
+/// the first three.
 pub struct EmbeddedHooks {
     pub on_leadership: Box<dyn FnMut(bool, Term) + Send>,
     pub on_applied: Box<dyn FnMut(Index) + Send>,
     pub custom_metrics: Box<dyn Fn() -> String + Send>,
+    /// Called when the term changes that the node leads with a current state.
+    pub on_ready_term: Box<dyn FnMut(Option<Term>) + Send>,
+    /// The application wakes the event loop after it has queued a read.
+    pub local_reads: Arc<dyn LocalReads>,
 }
 
 enum SignalSource {
@@ -41,6 +47,8 @@ enum SignalSource {
         /// The response channels of metrics requests. The application writes a byte to
         /// `stop_socket` after each request.
         metrics_requests: Receiver<Sender<String>>,
+        /// The last argument of `on_ready_term`.
+        ready_term: Option<Term>,
     },
 }
 
@@ -64,8 +72,12 @@ impl Signals {
         hooks: EmbeddedHooks,
         metrics_requests: Receiver<Sender<String>>,
     ) -> Signals {
-        let source =
-            SignalSource::Embedded { stop_socket: Some(stop_socket), hooks, metrics_requests };
+        let source = SignalSource::Embedded {
+            stop_socket: Some(stop_socket),
+            hooks,
+            metrics_requests,
+            ready_term: None,
+        };
         Signals { source, pending: Vec::new() }
     }
 
@@ -81,7 +93,18 @@ impl Signals {
         }
     }
 
+    /// Notifies the embedding application if the result of `get_term` has changed.
+    pub(super) fn notify_ready_term(&mut self, get_term: impl FnOnce() -> Option<Term>) {
+        if let SignalSource::Embedded { hooks, ready_term, .. } = &mut self.source {
+            let term = get_term();
+            if mem::replace(ready_term, term) != term {
+                (hooks.on_ready_term)(term);
+            }
+        }
+    }
+
     pub(super) fn notify_not_leader(&mut self, term: Term) {
+        self.notify_ready_term(|| None);
         self.notify_role(false, term);
     }
 
@@ -90,6 +113,12 @@ impl Signals {
         if let SignalSource::Embedded { hooks, .. } = &mut self.source {
             (hooks.on_applied)(index);
         }
+    }
+
+    /// Returns the embedding application's reads, if any are waiting.
+    pub(super) fn waiting_local_reads(&self) -> Option<Arc<dyn LocalReads>> {
+        let SignalSource::Embedded { hooks, .. } = &self.source else { return None };
+        (!hooks.local_reads.is_empty()).then(|| Arc::clone(&hooks.local_reads))
     }
 
     /// Returns the metric lines added by the embedding application.

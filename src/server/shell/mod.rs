@@ -32,6 +32,7 @@ mod serving;
 mod shutdown;
 mod teardown;
 
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use raft_client::tls::Credentials;
@@ -58,7 +59,7 @@ use crate::connections::dialer::Dialer;
 use crate::connections::handshake::{Handshaker, LocalNode};
 use crate::connections::links::PeerLinks;
 use crate::data::directory::DataDirectory;
-use crate::driver::{Driver, DriverInput, MachineType};
+use crate::driver::{Driver, DriverInput, LocalReads, MachineType};
 use crate::exit::{ExitReason, storage_error_to_exit};
 use crate::io_trait::{Io, Readiness, WorkerReport};
 use crate::memory::MemoryLimit;
@@ -208,6 +209,13 @@ impl<I: Io> Server<I> {
     #[must_use]
     pub fn driver(&self) -> Option<&Driver> {
         self.phase.driver()
+    }
+
+    /// Lets the driver serve the embedding application's reads. Without a driver, they keep waiting.
+    pub(crate) fn schedule_local_reads(&mut self, reads: Arc<dyn LocalReads>) {
+        if let NodePhase::Serving(serving) = &mut self.phase {
+            serving.driver.schedule_local_reads(reads);
+        }
     }
 
     pub(crate) const fn config(&self) -> &Config {

@@ -2,9 +2,12 @@
 
 mod counter;
 mod leadership;
+mod local_state;
+mod logging;
 mod lossy_values;
 mod on_disk;
 mod sqlite;
+mod test_cluster;
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -196,18 +199,23 @@ fn eventually<T>(mut call: impl FnMut() -> Result<T, ClientError>) -> T {
     result.unwrap_or_else(|| call().expect("the request failed after all retries"))
 }
 
+/// Reruns the current test in a child process that has `variable` set to `wrong`, and checks that it
+/// passes there. Returns whether this is that child.
+fn is_child_process(variable: &str) -> bool {
+    if env::var_os(variable).is_some() {
+        return true;
+    }
+    let mut child = Command::new(env::current_exe().expect("the test has no executable"));
+    child.args(["--exact", thread::current().name().expect("a test's thread has its name")]);
+    let output = child.env(variable, "wrong").output().expect("failed to run the test");
+    assert!(String::from_utf8_lossy(&output.stdout).contains(" 1 passed"), "{output:?}");
+    false
+}
+
 #[test]
 fn programmatic_settings_ignore_the_environment() {
-    const ENV_VAR: &str = "RAFT_CLUSTER_ELECTIONTIMEOUT";
-    // Rerun this test in a child process that has an invalid value in the variable.
-    if env::var_os(ENV_VAR).is_none() {
-        let mut child = Command::new(env::current_exe().unwrap());
-        child.args(["--exact", thread::current().name().unwrap()]);
-        let output = child.env(ENV_VAR, "wrong").output().unwrap();
-        return assert!(
-            String::from_utf8_lossy(&output.stdout).contains(" 1 passed"),
-            "{output:?}"
-        );
+    if !is_child_process("RAFT_CLUSTER_ELECTIONTIMEOUT") {
+        return;
     }
     let (node, directory) = start_last_node(&[free_address()]);
     assert_eq!(eventually(|| node.client().status()).cluster_name, "coded");

@@ -5,6 +5,7 @@
 //! queues queries in `reads` meanwhile. The event loop sees only the sessions, users and settings
 //! as of the last job.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -20,7 +21,7 @@ use crate::driver::clients::{ClientRead, Clients};
 use crate::driver::consensus::{DriverOutput, FatalError, Job, JobReport, Outbox, RaftHandle};
 use crate::driver::log::{Log, STALL_TIMEOUT};
 use crate::driver::replica::Replica;
-use crate::driver::service::{AppliedRun, CustomMachineService, MachineState};
+use crate::driver::service::{AppliedRun, CustomMachineService, LocalReads, MachineState};
 
 /// The maximum number of entries or queries per job. The event loop sends all their replies in one
 /// iteration.
@@ -62,6 +63,13 @@ impl MachineJob {
             MachineJob::Query(_) => "query",
             MachineJob::TakeImage => "snapshot",
         }
+    }
+}
+
+impl JobScheduler {
+    /// Makes the next query job serve `reads` for up to one time slice.
+    pub(crate) fn schedule_local_reads(&mut self, reads: Arc<dyn LocalReads>) {
+        self.local_reads = Some(reads);
     }
 }
 
@@ -135,10 +143,14 @@ impl JobScheduler {
             queries.push(MachineQuery { user, bytes: read.query.clone() });
             reads.push(read);
         }
-        if reads.is_empty() {
+        // Local reads wait while a snapshot replaces the state, and must not delay a shutdown.
+        let can_read = !replica.is_loading_in_place() && !consensus.is_stopping();
+        let local_reads = self.local_reads.take_if(|_| can_read);
+        if reads.is_empty() && local_reads.is_none() {
             return had_reads;
         }
-        let job = machine_jobs::query_job(custom_machine(replica).clone_handle(), queries);
+        let machine = custom_machine(replica).clone_handle();
+        let job = machine_jobs::query_job(machine, local_reads, queries);
         self.submit_machine_job(consensus.outbox(), job, MachineJob::Query(reads))
     }
 

@@ -5,6 +5,7 @@
 //! Here, to *commit* means to end the state machine's open batch of changes; Raft has already
 //! committed the entries. A *checkpoint* is an entry at which a snapshot may be taken.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -14,7 +15,9 @@ use raft_state::machine::snapshot::SnapshotImage;
 
 use super::slow_jobs::LONG_JOB_THRESHOLD;
 use crate::driver::consensus::{FatalError, Job, Stopwatch};
-use crate::driver::service::{AppliedRun, CustomMachineService, MAX_RESPONSE_BYTES, MachineState};
+use crate::driver::service::{
+    AppliedRun, CustomMachineService, LocalReads, MAX_RESPONSE_BYTES, MachineState,
+};
 
 /// Equal to the threshold of `slow_jobs`, so a job that uses its full time slice counts as long.
 const TIME_SLICE: Duration = LONG_JOB_THRESHOLD;
@@ -50,8 +53,17 @@ pub(super) fn apply_job(mut machine: Box<dyn CustomMachineService>, batches: Vec
     })
 }
 
-pub(super) fn query_job(machine: Box<dyn CustomMachineService>, queries: Vec<MachineQuery>) -> Job {
+/// Creates a job that serves at least one local read and one query, so that neither kind starves.
+pub(super) fn query_job(
+    machine: Box<dyn CustomMachineService>,
+    local_reads: Option<Arc<dyn LocalReads>>,
+    queries: Vec<MachineQuery>,
+) -> Job {
     new_job(move |elapsed| {
+        if let Some(local_reads) = local_reads {
+            let machine_type = machine.machine_type();
+            while local_reads.serve_next(&machine_type) && elapsed() < TIME_SLICE {}
+        }
         let mut responses = Vec::new();
         let mut response_bytes = 0;
         for MachineQuery { user, bytes } in queries {

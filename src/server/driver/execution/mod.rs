@@ -51,7 +51,7 @@ use super::consensus::{
 use super::flow::{FlowControl, Lane};
 use super::log::{COMMIT_STALL_TIMEOUT, Log};
 use super::replica::Replica;
-use super::service::{Executor, ExecutorRequest, MemoryBudget, WriteHeadroom};
+use super::service::{Executor, ExecutorRequest, LocalReads, MemoryBudget, WriteHeadroom};
 
 /// The maximum total size of the queued reads. A single read may exceed it.
 const MAX_QUEUED_BYTES: usize = 64 << 20;
@@ -72,6 +72,8 @@ pub(crate) struct JobScheduler {
     reads: VecDeque<ClientRead>,
     /// The memory used by the two queues above. It is 0 if and only if both are empty.
     queued_bytes: usize,
+    /// The embedding application's reads, if the next query job should serve them.
+    local_reads: Option<Arc<dyn LocalReads>>,
     /// A lower bound on the deadlines of the queued requests. The request that set it may have left
     /// its queue.
     earliest_deadline: Option<Time>,

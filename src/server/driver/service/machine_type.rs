@@ -117,7 +117,7 @@ impl MachineType {
         self.custom_machine()?.trial_instance()
     }
 
-    /// Lets a test inspect a custom state machine while no job is using it.
+    /// Looks at a custom state machine. Only a job, or a test while no job runs, may call this.
     pub fn inspect<M: machine::Machine, T>(&self, f: impl FnOnce(&M) -> T) -> Result<T, Error> {
         let instance: Arc<dyn Any> = self.custom_machine().ok_or("the node runs the store")?;
         let shared: &SharedMachine<M> =

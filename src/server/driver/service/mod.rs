@@ -8,6 +8,7 @@ mod applied;
 mod budget;
 mod custom_machine;
 mod executor;
+mod local_reads;
 mod machine_type;
 mod snapshot_loader;
 mod streams;
@@ -32,6 +33,7 @@ pub use self::executor::{
     ExecutionResult, Executor, ExecutorRead, ExecutorRequest, ExecutorWrites, ReadOutput,
     ReadReply, ResponseParts, StreamingResponse, TryReadError, executor_job,
 };
+pub use self::local_reads::LocalReads;
 pub use self::machine_type::MachineInstance;
 pub use self::machine_type::MachineType;
 pub use self::snapshot_loader::{SnapshotLoader, check_last_applied};

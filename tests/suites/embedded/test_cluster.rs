@@ -1,0 +1,125 @@
+//! Tests the cluster that the library offers to an application's tests.
+
+use std::net::TcpListener;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use raft_node::client::{Client, Endpoint, Options};
+use raft_node::embedded::{TestCluster, WaitError};
+use raft_test_support::deadline;
+use raft_test_support::wait::WAIT_TIMEOUT;
+
+use crate::counter::Counter;
+use crate::{FailingSnapshotMachine, eventually, increment, session_client};
+
+#[tokio::test]
+async fn store_keeps_its_addresses_and_data_through_restarts() {
+    deadline::start();
+    let mut cluster = TestCluster::start_store(3, &["Cluster.Name=shop"]).unwrap();
+    let addresses = cluster.addresses();
+    let endpoints: Vec<_> =
+        addresses.split(',').map(|text| Endpoint::parse(text).unwrap()).collect();
+    assert_eq!(endpoints.len(), 3);
+    let mut client = Client::new(Options::new(endpoints));
+    assert_eq!(client.status().unwrap().cluster_name, "shop");
+    eventually(|| client.open_session(b"test"));
+
+    let leader = cluster.wait_for_leader(WAIT_TIMEOUT).unwrap();
+    cluster.stop(leader).unwrap();
+    cluster.stop(leader).unwrap();
+    assert_ne!(cluster.wait_for_leader(WAIT_TIMEOUT).unwrap(), leader);
+    client.increment(b"count", 1).unwrap();
+    cluster.restart(leader).unwrap();
+    for id in 1..=3 {
+        cluster.restart(id).unwrap();
+        client.increment(b"count", 1).unwrap();
+    }
+
+    (1..=3).for_each(|id| cluster.stop(id).unwrap());
+    (1..=3).for_each(|id| cluster.restart(id).unwrap());
+    cluster.wait_for_leader(WAIT_TIMEOUT).unwrap();
+    let count = cluster.async_client().get_one(b"count").await.unwrap().answer.unwrap();
+    assert_eq!(count.value, b"4");
+}
+
+#[test]
+fn each_node_has_its_own_files_which_are_deleted_with_the_cluster() {
+    deadline::start();
+    let directories = Arc::new(Mutex::new(Vec::<PathBuf>::new()));
+    let opened = Arc::clone(&directories);
+    let mut cluster = TestCluster::start_with(3, &[], move |directory| {
+        opened.lock().unwrap().push(directory.to_owned());
+        Counter::open(directory)
+    })
+    .unwrap();
+    assert_eq!(increment(&mut session_client(cluster.node(1))), 1);
+    let leader = cluster.wait_for_leader(WAIT_TIMEOUT).unwrap();
+    cluster.restart(leader).unwrap();
+    let state = cluster.node(leader).read(|counter| (counter.value, counter.calls.count("apply")));
+    assert_eq!(state.unwrap(), (1, 0));
+
+    let directories = directories.lock().unwrap().clone();
+    assert!(directories[0] != directories[1] && directories[1] != directories[2]);
+    assert_eq!(directories[3], directories[usize::from(leader) - 1]);
+    let root = directories[0].ancestors().nth(2).unwrap();
+    assert!(root.exists());
+    drop(cluster);
+    assert!(!root.exists());
+}
+
+#[test]
+fn restart_waits_until_the_port_is_released() {
+    deadline::start();
+    // The port is released when the third call of `open` shows that the second start has failed.
+    let blocker = Arc::new(Mutex::new((0, None)));
+    let shared = Arc::clone(&blocker);
+    let mut cluster = TestCluster::start_with(1, &[], move |directory| {
+        let (open_count, listener) = &mut *shared.lock().unwrap();
+        *open_count += 1;
+        listener.take_if(|_| *open_count == 3);
+        Counter::open(directory)
+    })
+    .unwrap();
+    cluster.stop(1).unwrap();
+    let listener = raft_test_support::wait::wait_for("the port", || {
+        TcpListener::bind(cluster.addresses()).ok()
+    });
+    blocker.lock().unwrap().1 = Some(listener);
+    cluster.restart(1).unwrap();
+    assert!(blocker.lock().unwrap().0 >= 3);
+    assert_eq!(increment(&mut session_client(cluster.node(1))), 1);
+}
+
+#[test]
+fn failed_node_is_reported_and_can_be_restarted() {
+    deadline::start();
+    let mut cluster = TestCluster::start_with(1, &[], Counter::open).unwrap();
+    cluster.client().query_bytes("counter", b"panic").unwrap_err();
+    cluster.node(1).wait().unwrap_err();
+    assert!(matches!(cluster.wait_for_leader(WAIT_TIMEOUT), Err(WaitError::Stopped(_))));
+    assert_eq!(cluster.stop(1).unwrap_err().code, 134);
+    cluster.restart(1).unwrap();
+    assert_eq!(cluster.wait_for_leader(WAIT_TIMEOUT).unwrap(), 1);
+}
+
+#[test]
+fn invalid_arguments_are_errors() {
+    deadline::start();
+    for (node_count, settings) in [(0, &[][..]), (3, &["Cluster.Colour=red"])] {
+        let error = TestCluster::start_store(node_count, settings).err().unwrap();
+        // 78 is the exit code for a configuration error.
+        assert_eq!(error.code, 78, "{error}");
+    }
+    let error = TestCluster::<Counter>::start_with(3, &[], |_| Err("no key".into())).err().unwrap();
+    assert!(error.text.contains("can't open the state machine in"), "{error}");
+    assert!(error.text.ends_with("machine: no key"), "{error}");
+}
+
+#[test]
+#[should_panic(expected = "there is no node 0; the ids are 1 to 1")]
+fn node_ids_start_at_one() {
+    deadline::start();
+    let cluster = TestCluster::<FailingSnapshotMachine<true>>::start(1, &[]).unwrap();
+    assert!(!cluster.node(1).read(|machine| machine.is_broken).unwrap());
+    let _ = cluster.node(0);
+}
