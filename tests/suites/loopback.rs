@@ -139,7 +139,10 @@ fn wait_until_closed(stream: &mut TcpStream) {
 
 #[test]
 fn node_serves_clients_limits_connections_and_shuts_down_cleanly() {
-    let (address, node_thread) = lone_node::start();
+    let config =
+        lone_node::config_text(lone_node::free_port(), "", "[Client]\nMaxConnections = 3\n");
+    let (address, node_thread) =
+        lone_node::start_with_config(&config, lone_node::BootstrapMode::AllNodes);
     let (mut client, hello_reply) = RawClient::connect(address);
     assert!(matches!(hello_reply.verdict, HelloResult::Accepted { .. }));
     let value = vec![b'x'; 100 << 10];

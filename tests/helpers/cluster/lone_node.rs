@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use raft_kv_server::KV_STORE;
 use raft_model::NodeId;
+use raft_node::embedded::TestCluster;
 use raft_ops::config::{self, Overrides};
 pub use raft_server::BootstrapMode;
 use raft_server::{ExitReason, StartOptions, run};
@@ -36,15 +37,26 @@ pub fn config_text(port: u16, extra_nodes: &str, extra_sections: &str) -> String
     )
 }
 
-/// Starts an in-memory single-node cluster on a free port. It serves at most three clients.
+/// Starts an in-memory single-node cluster on a free port. The returned thread keeps it running.
 pub fn start() -> (SocketAddr, JoinHandle<ExitReason>) {
-    start_with_config(
-        &config_text(free_port(), "", "[Client]\nMaxConnections = 3\n"),
-        BootstrapMode::AllNodes,
-    )
+    deadline::start();
+    let settings = [
+        "Cluster.Name=test",
+        "Cluster.StorageClass=InMemoryStorage",
+        "Cluster.ElectionTimeout=100ms",
+        "Cluster.HeartbeatInterval=20ms",
+    ];
+    let cluster = TestCluster::start_store(1, &settings).expect("the node failed to start");
+    let address = cluster.addresses().parse().expect("there is one address");
+    let keep_running = move || {
+        cluster.node(1).wait().expect("the node has failed");
+        ExitReason::Clean
+    };
+    (address, thread::spawn(keep_running))
 }
 
-/// Starts node 1 of the given raft.ini text.
+/// Starts node 1 of the given raft.ini text. Unlike an embedded node, it handles the process's
+/// signals, as in `raft`.
 pub fn start_with_config(
     config_text: &str,
     bootstrap_mode: BootstrapMode,
