@@ -30,10 +30,13 @@ const PAGES_WITH_RUST: [&str; 3] = [
 ];
 
 /// Examples that this suite runs, and files with doctests.
-const TESTED_SOURCES: [&str; 12] = [
+const TESTED_SOURCES: [&str; 15] = [
     "examples/keys.rs",
     "examples/ledger/machine.rs",
     "examples/ledger/main.rs",
+    "src/api/embedded/leadership.rs",
+    "src/api/embedded/local_reads.rs",
+    "src/api/embedded/test_cluster.rs",
     "src/client/asynchronous/key_guard.rs",
     "src/client/asynchronous/lock.rs",
     "src/client/asynchronous/mod.rs",
