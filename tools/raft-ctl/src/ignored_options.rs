@@ -209,7 +209,11 @@ fn log_traits(command: &LogCommand) -> CommandTraits {
         LogCommand::Show(args) => {
             directory_traits(matches!(args.dir_and_index(), Some((Some(_), _))))
         }
-        LogCommand::Diff(args) => directory_traits(args.other.is_some()),
+        LogCommand::Diff(args) => match &args.other {
+            Some(other) if other.exists() && args.log.exists() => directory_traits(true),
+            Some(_) => CommandTraits { node: Some("the arguments select the nodes"), ..ONLINE },
+            None => ONLINE,
+        },
         LogCommand::Tail(args) if args.source.dir.is_some() => {
             let node = Some("DIR selects the node; for the number of entries, use --lines, not -n");
             CommandTraits { node, ..OFFLINE }
@@ -219,10 +223,14 @@ fn log_traits(command: &LogCommand) -> CommandTraits {
     }
 }
 
-/// A command that reads the given data directory, or else that of `--node`.
+/// A command that reads the given data directory, or else the data of `--node`. Even to read that
+/// node's files, it may ask the node whether they are its own.
 fn directory_traits(has_directory: bool) -> CommandTraits {
-    let node = used_if(!has_directory, "DIR selects the node");
-    CommandTraits { reads_config: !has_directory, node, ..OFFLINE }
+    if has_directory {
+        CommandTraits { node: Some("DIR selects the node"), ..OFFLINE }
+    } else {
+        ONLINE
+    }
 }
 
 fn recover_traits(command: &RecoverCommand) -> CommandTraits {
@@ -293,7 +301,7 @@ mod tests {
     fn ignored_options_depend_on_the_command_and_its_arguments() {
         for (line, expected) in [
             ("-n 2 -c f log tail dir", "--config --node"),
-            ("-n 2 -c f log tail -t 1s", "--timeout"),
+            ("-n 2 -c f log tail -t 1s", ""),
             ("log show -n 2 5", ""),
             ("log diff -n 2 a b", "--node"),
             ("-n 2 bench put --read-ratio 1", "--node --read-ratio"),

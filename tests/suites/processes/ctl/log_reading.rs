@@ -19,7 +19,7 @@ use crate::archive::Archive;
 use crate::ctl::collections::start_single_node;
 use crate::gate::{Gate, redis_query};
 
-fn parse_json_lines(lines: &str) -> Vec<Value> {
+pub(super) fn parse_json_lines(lines: &str) -> Vec<Value> {
     lines.lines().map(|line| serde_json::from_str(line).expect("each line is JSON")).collect()
 }
 
@@ -28,7 +28,7 @@ fn parse_indexes(lines: &str) -> Vec<u64> {
 }
 
 /// Runs `raft-ctl put`, and returns the index of the write.
-fn put(cluster: &Cluster, args: &str) -> u64 {
+pub(super) fn put(cluster: &Cluster, args: &str) -> u64 {
     number_after(&cluster.ctl(&format!("put {args} --json")), "\"index\":")
 }
 
@@ -60,7 +60,7 @@ fn shows_commit(output: &str, index: u64) -> bool {
 }
 
 /// Writes and takes snapshots until the node has removed all segments that it has now.
-fn compact_log(cluster: &Cluster) {
+pub(super) fn compact_log(cluster: &Cluster) {
     let newest = data_files(cluster, 1, "log", "seg").pop().expect("there should be a segment");
     let value = "x".repeat(1 << 19);
     let mut client = cluster.client();
@@ -222,7 +222,9 @@ fn dates_are_accurate_after_outage_and_compaction() {
     archive.wait_until_caught_up(&cluster);
     archiver.kill();
     put(&cluster, "early v");
-    wait_until("a checkpoint", || list_entries(&cluster, "tail --lines 1") == ["point hash here"]);
+    wait_until("a checkpoint", || {
+        list_entries(&cluster, "tail --lines 1") == ["checkpoint compare state hashes"]
+    });
     cluster.node(1).shut_down();
     thread::sleep(OUTAGE); // pauses a process
     cluster.start_node(1);

@@ -7,5 +7,6 @@ mod key_history;
 mod log_commits;
 mod log_filters;
 mod log_reading;
+mod log_remote;
 mod report;
 mod ui;

@@ -48,8 +48,7 @@ fn log_commands_explain_that_in_memory_node_has_no_files() {
         extra_settings: "StorageClass = InMemoryStorage",
         ..ClusterSpec::SINGLE_NODE
     });
-    for command in ["-n 1 log tail", "log tail data/1", "-n 1 meta show", "log diff data/1 data/2"]
-    {
+    for command in ["-n 1 log ls", "log tail data/1", "-n 1 meta show", "log diff data/1 data/2"] {
         let output = cluster.try_ctl(command);
         assert_contains(&output.stderr, &["the nodes keep their logs only in memory"]);
         output.expect_code(2);

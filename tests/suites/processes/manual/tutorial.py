@@ -4,6 +4,7 @@
 
 Each host is a network namespace and a directory, which stand-ins for ssh and scp enter.
 Every command must succeed, and one that ends in `# prints TEXT` must print that.
+With `# shows TEXT`, its output must contain that.
 """
 
 import os
@@ -41,11 +42,16 @@ ssh() {
 }
 scp() { local to=${!#}; cp "${@:1:$#-1}" "$homes/${to/://}"; }
 expect() { [ "$1" = "$2" ] || { echo "error: it printed '$1' instead of '$2'"; exit 1; }; }
+expect_part() { [[ $1 == *"$2"* ]] || { echo "error: '$2' isn't in '$1'"; exit 1; }; }
 
 mkdir -p clone/target
 cd clone
 ln -s "$1" target/release
 cp "$2" raft.ini
+# The tutorial's first part leaves the data of another cluster behind.
+for n in 1 2 3 4 5; do target/release/raft -c raft.ini -n $n 2>/dev/null & done
+target/release/raft-ctl wait --applied 1
+kill $(jobs -p); wait
 set -v
 """
 
@@ -54,11 +60,15 @@ for host in "${hosts[@]}"; do
   while [ -n "$(ip netns pids $host)" ]; do sleep 0.1; done
 done
 expect "$(ss -Hltn)" ""
+# With the nodes down and no name to compare, only its address gives the first part's data away.
+grep -v '^Name' hosts.ini >unnamed.ini
+expect_part "$(raft-ctl -c unnamed.ini -n 3 log verify 2>&1)" "its node had the address"
 """
 
 
 def expect_output(line: re.Match[str]) -> str:
-    return f'printed=$({line[1]}); expect "$printed" {shlex.quote(line[2])}'
+    check = "expect" if line[2] == "prints" else "expect_part"
+    return f'printed=$({line[1]}); {check} "$printed" {shlex.quote(line[3])}'
 
 
 def commands() -> str:
@@ -67,7 +77,7 @@ def commands() -> str:
     for language, block in re.findall(r"```(\w*)\n(.*?)```", text, re.DOTALL):
         assert language in ("ini", "sh"), f"this block wouldn't be tested:\n{block}"
         script += block if language == "sh" else f"echo {shlex.quote(block)} >hosts.ini\n"
-    script, checks = re.subn(r"(?m)^(.*?) +# prints (.*)$", expect_output, script)
+    script, checks = re.subn(r"(?m)^(.*?) +# (prints|shows) (.*)$", expect_output, script)
     assert checks, "the page names no output"
     return script
 

@@ -9,7 +9,7 @@ pub use raft_archive::RestorePoint;
 use raft_archive::WallTime;
 use raft_model::Index;
 
-use super::datetime;
+use super::{datetime, parse};
 
 /// The Unix timestamps from 2020 to 2100.
 const LIKELY_UNIX_SECONDS: Range<u64> = 1_577_836_800..4_102_444_800;
@@ -17,8 +17,8 @@ const LIKELY_UNIX_SECONDS: Range<u64> = 1_577_836_800..4_102_444_800;
 const MS_PER_SECOND: u64 = 1000;
 
 /// The entry types of this version, plus two that exist only in filters: `flush` and `expired`.
-/// `founding` is the bootstrap entry, and `point` is a checkpoint.
-const ENTRY_TYPES: [&str; 27] = [
+/// `founding` and `point` are the names of `bootstrap` and `checkpoint` in JSON.
+const ENTRY_TYPES: [&str; 29] = [
     "put",
     "del",
     "cas",
@@ -39,11 +39,13 @@ const ENTRY_TYPES: [&str; 27] = [
     "token_rm",
     "permissions_on",
     "permissions_off",
+    "bootstrap",
     "founding",
     "configuration",
     "settings",
     "feature_level",
     "noop",
+    "checkpoint",
     "point",
     "clock",
 ];
@@ -64,6 +66,9 @@ pub struct FilterArgs {
     #[arg(long = "type", value_name = "LIST", value_delimiter = ',', value_parser = ENTRY_TYPES)]
     #[arg(hide_possible_values = true)]
     pub types: Vec<String>,
+    /// Only entries of this term; can be repeated
+    #[arg(long = "term", value_name = "TERM", value_parser = parse_number)]
+    pub terms: Vec<u64>,
     /// Only entries since this time, such as 10m, 2d, 2026-12-28 or 2026-12-28T14:05Z
     #[arg(long, value_name = "TIME", value_parser = datetime::parse_since)]
     pub since: Option<SystemTime>,
@@ -90,6 +95,14 @@ impl FilterArgs {
     }
 }
 
+/// Parses an index, a term or a count. As in the output of `status`, commas may separate thousands.
+pub(super) fn parse_number(text: &str) -> Result<u64, String> {
+    let mut groups = text.split(',').map(str::len);
+    let is_grouped = groups.next().is_some_and(|len| (1..=3).contains(&len));
+    let is_grouped = is_grouped && groups.all(|len| len == 3);
+    parse::index(&if is_grouped { text.replace(',', "") } else { text.to_owned() })
+}
+
 pub(super) fn parse_restore_point(text: &str) -> Result<RestorePoint, String> {
     parse_point(text, datetime::parse_timestamp)
 }
@@ -103,7 +116,7 @@ fn parse_point(
     text: &str,
     parse_time: fn(&str) -> Option<WallTime>,
 ) -> Result<RestorePoint, String> {
-    if let Ok(index) = text.parse() {
+    if let Ok(index) = parse_number(text) {
         return Ok(RestorePoint::Entry(Index(index)));
     }
     parse_time(text)
@@ -168,6 +181,15 @@ mod tests {
         assert!(
             warning("1798576012034").unwrap().ends_with("20:26:52.034Z, write @1798576012.034")
         );
+    }
+
+    #[test]
+    fn commas_are_accepted_only_between_thousands() {
+        assert_eq!(parse_restore_point("161,491"), Ok(RestorePoint::Entry(Index(161_491))));
+        assert_eq!(parse_number("1,000,000"), Ok(1_000_000));
+        for text in ["1,2", "1234,567", ",100", "100,", "1,,000", ""] {
+            assert!(parse_number(text).is_err(), "{text}");
+        }
     }
 
     #[test]

@@ -306,7 +306,7 @@ pub enum Command {
     /// Back up continuously, and restore to any point in time
     #[command(subcommand)]
     Backup(BackupCommand),
-    /// Inspect a log on disk or a captured connection (read-only)
+    /// Inspect a node's log or a captured connection (read-only)
     #[command(subcommand)]
     Log(LogCommand),
     /// Read the identity, term and vote of a node on disk

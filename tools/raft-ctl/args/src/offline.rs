@@ -1,17 +1,19 @@
-//! The options of `log` and `meta`, which read a data directory directly.
+//! The options of `log` and `meta`, which read a node's log or its data directory.
 
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 
-use super::entries::{FilterArgs, ListingArgs, RestorePoint, parse_end_point, parse_restore_point};
-use super::{GroupingArgs, parse};
+use super::GroupingArgs;
+use super::entries::{
+    FilterArgs, ListingArgs, RestorePoint, parse_end_point, parse_number, parse_restore_point,
+};
 
-/// Inspect a log on disk, even while its node is running. Read-only.
+/// Inspect a node's log, on disk or over the network. Read-only.
 #[derive(Subcommand, Debug)]
 #[command(after_long_help = LOG_HELP)]
 pub enum LogCommand {
-    /// List the segments
+    /// List the segment files
     #[command(alias = "list")]
     Ls(DataDirArgs),
     /// Print entries, one per line
@@ -40,15 +42,16 @@ pub enum LogCommand {
 
 const LOG_HELP: &str = "\
 DIR is the data directory of one node, such as datasets/raft/3, a copy of its log directory, or \
-one of its .seg files. Entries that DIR doesn't record as committed are marked UNCOMMITTED?. \
-Without DIR, --node selects a node from the configuration. Entries that a running node writes after \
-the command has started are omitted. Each command continues past corruption, reports it, and exits \
-with 7.";
+one of its .seg files. Without DIR, --node or --endpoints selects a node. If this host doesn't have \
+that node's directory, the log is read over the network, which needs the backup privilege; ls, \
+verify and --offsets need the files. Entries that aren't known to be committed are marked \
+UNCOMMITTED?. Entries that a running node writes after the command has started are omitted. In \
+files, each command continues past corruption, reports it, and exits with 7.";
 
 /// `log ls`, `log verify`
 #[derive(Args, Debug)]
 pub struct DataDirArgs {
-    /// Data directory of the node, or a segment [default: the directory of --node]
+    /// Data directory of the node, or a segment [default: the log of --node]
     pub dir: Option<PathBuf>,
 }
 
@@ -93,10 +96,10 @@ pub struct StatArgs {
 #[derive(Args, Debug)]
 #[command(override_usage = "raft-ctl log show [OPTIONS] [DIR] <INDEX>")]
 pub struct LogShowArgs {
-    /// Data directory of the node, or a segment [default: the directory of --node]
+    /// Data directory of the node, or a segment [default: the log of --node]
     dir: Option<PathBuf>,
     /// Index of the entry
-    #[arg(value_parser = parse::index)]
+    #[arg(value_parser = parse_number)]
     index: Option<u64>,
     /// Don't truncate values or the payload
     #[arg(long)]
@@ -110,7 +113,7 @@ impl LogShowArgs {
         let first_arg = self.dir.as_deref()?;
         match self.index {
             Some(index) => Some((Some(first_arg), index)),
-            None => Some((None, first_arg.to_str()?.parse().ok()?)),
+            None => Some((None, parse_number(first_arg.to_str()?).ok()?)),
         }
     }
 }
@@ -118,9 +121,10 @@ impl LogShowArgs {
 /// `log diff`
 #[derive(Args, Debug)]
 pub struct DiffArgs {
-    /// Data directory of one node
-    pub dir: PathBuf,
-    /// Data directory of another node, or a copy of it [default: the directory of --node]
+    /// A data directory, or a node: its id, its label or HOST:PORT
+    #[arg(value_name = "DIR|NODE")]
+    pub log: PathBuf,
+    /// Another directory or node [default: --node]
     pub other: Option<PathBuf>,
 }
 
@@ -130,7 +134,7 @@ pub struct TailArgs {
     #[command(flatten)]
     pub source: DataDirArgs,
     /// Print this many entries
-    #[arg(long, value_name = "N", default_value = "10", value_parser = parse::index)]
+    #[arg(long, value_name = "N", default_value = "10", value_parser = parse_number)]
     pub lines: u64,
     /// Print new entries as they are written, until interrupted
     #[arg(short, long)]

@@ -1,7 +1,6 @@
 //! Resolves the global options and raft.ini into the endpoints, credentials and client options of a
 //! command.
 
-use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use raft_client::{Client, ClientAuth, ClientError, ClientSetup, Endpoint, Options};
@@ -181,46 +180,10 @@ pub fn load_config(global: &GlobalArgs) -> Result<LoadedConfig, CliError> {
     })
 }
 
-/// Returns `path` if given, or else the configured data directory of `--node`.
-pub(crate) fn data_directory(
-    path: Option<&Path>,
-    global: &GlobalArgs,
-) -> Result<PathBuf, CliError> {
-    let is_in_memory = |config: &Config| config.cluster.storage_class != config::StorageClass::File;
-    let in_memory_error = || {
-        CliError::usage("with InMemoryStorage, the nodes keep their logs only in memory").hint(
-            "`raft-ctl watch` and `history` show the writes; for a log on disk, set StorageClass = \
-             FileStorage in raft.ini",
-        )
-    };
-    match (path, &global.node) {
-        (Some(path), _) => {
-            if !path.exists()
-                && load_config(global).is_ok_and(|loaded| is_in_memory(&loaded.config))
-            {
-                return Err(in_memory_error().detail(format!("{} doesn't exist", path.display())));
-            }
-            Ok(path.to_owned())
-        }
-        (None, Some(name)) => {
-            let config = load_config(global)?.config;
-            let tip = "-n selects a node; `log tail` takes the number of entries as --lines";
-            let node = find_node(name, &config).map_err(|error| error.detail(tip))?;
-            let path = config.data_directory(node);
-            if is_in_memory(&config) {
-                if !path.exists() {
-                    return Err(in_memory_error());
-                }
-                log::warn!("a node with InMemoryStorage doesn't use {}", path.display());
-            }
-            Ok(path)
-        }
-        (None, None) => Err(CliError::usage("the data directory <DIR> is missing")
-            .hint("give one, such as datasets/raft/3, or name a node of the configuration: -n 3")),
-    }
-}
-
-fn find_node<'a>(name: &str, config: &'a Config) -> Result<&'a config::NodeConfig, CliError> {
+pub(crate) fn find_node<'a>(
+    name: &str,
+    config: &'a Config,
+) -> Result<&'a config::NodeConfig, CliError> {
     config.node(name).ok_or_else(|| {
         let nodes: Vec<String> =
             config.nodes.iter().map(|node| format!("{} ({})", node.id, node.label)).collect();

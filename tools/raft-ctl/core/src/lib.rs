@@ -18,6 +18,7 @@ pub mod exit;
 pub mod input;
 pub mod log_time;
 pub mod logger;
+pub(crate) mod node_directory;
 pub mod output;
 pub mod parallel;
 pub mod progress;

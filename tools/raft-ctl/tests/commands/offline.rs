@@ -126,7 +126,7 @@ fn log_dump_prints_decoded_entries() {
     );
     assert!(lines[1].starts_with("index    term  date "), "{}", output.stdout);
     assert!(
-        lines[2].contains("founding") && lines[2].contains("2 10.0.0.2:3111"),
+        lines[2].contains(" bootstrap ") && lines[2].contains("2 10.0.0.2:3111"),
         "{}",
         output.stdout
     );

@@ -150,6 +150,7 @@ async function showsKeysAsText() {
   const first = await rows(page, "#list");
   assert.equal(first.length, 50);
   assert.match(first[0].join(), /^user:100,string,3 B,(1h 5\dm|2h 0m),ann$/);
+  assert.equal(first[1].join(), "user:101,string,3 B,no expiry,ann");
   await page.getByRole("link", { name: "Next page" }).press("Enter");
   await sees(page, "#list tbody tr:first-child", "user:150");
 
@@ -208,7 +209,7 @@ async function admitsNobodyElse() {
   await page.reload();
   await sees(page, "#nodes tr");
   const late = await open(link);
-  await sees(late, "#trouble", "This browser isn't admitted");
+  await sees(late, "#trouble", "This browser isn't logged in");
 
   const authorization = `Bearer ${token}`;
   const keys = new URL("/api/keys", link);
@@ -265,7 +266,7 @@ async function usesTheRightsOfTheCaller() {
 
   const clerksUi = cluster.ui("--token-file", "clerk");
   const clerk = await open(await clerksUi.link());
-  await sees(clerk, "#reasons", "Load and elections need the right monitor");
+  await sees(clerk, "#reasons", "Load and elections need the monitor privilege");
   await sees(clerk, "#nodes .leader");
   await clerk.getByRole("link", { name: "Keys" }).click();
   await search(clerk, "user:");

@@ -6,9 +6,9 @@ use raft_storage::DirectoryMetadata;
 use serde::Serialize;
 
 use super::log::{open_directory, storage_error};
-use crate::context::data_directory;
 use crate::error::CliError;
 use crate::exit::Exit;
+use crate::node_directory::data_directory;
 use crate::output::{BOLD, JSON_VERSION, Output, SUCCESS_STYLE, WARNING_STYLE, styled};
 
 /// The metadata, as `--json` prints it. See docs/specs/file-formats.md.
@@ -137,7 +137,7 @@ fn print_text(
     out.print_line(format!("  snapshots    {snapshot_ids}"))?;
     let segment = meta.floor.ordinal;
     let offset = meta.floor.offset;
-    out.print_line(format!("  floor        segment {segment:016x} is durable up to {offset:#x}"))?;
+    out.print_line(format!("  durable      up to segment {segment:016x}, offset {offset:#x}"))?;
     out.print_line(format!("  hard state   {}", format_copy_status(meta.hard_state_copies)))?;
     out.print_line(format!("  identity     {}", format_copy_status(meta.identity_copies)))
 }

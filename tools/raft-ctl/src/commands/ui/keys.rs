@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use raft_client::{InspectionResult, ReadResponse};
+use raft_client::{InspectionResult, KeyExpiry, ReadResponse};
 use raft_commands::redis::typed_scan::{CollectionChunk, RecordContent, ScanDetail, TypedRecord};
 use raft_ctl_args::Consistency;
 use raft_ctl_core::commands::collections;
@@ -16,6 +16,7 @@ use raft_ctl_core::error::CliError;
 use raft_ctl_core::input;
 use raft_ctl_core::output::{self, unescape_bytes};
 use raft_ctl_core::staleness::Staleness;
+use raft_model::LogTime;
 use raft_state::kv::{Inspection, KeyRange, MapKind, RangeQuery, Scan};
 use serde_json::{Value, json};
 
@@ -155,7 +156,7 @@ pub(super) fn list_keys(request: &KeyRequest<'_>, context: &Context) -> Result<V
             }
             _ => key_info.value.as_ref().map(|value| format_preview(value, PREVIEW_BYTES)),
         };
-        let (time_to_live, ..) = ttl::describe_expiry(&key_info.life, response.log_time);
+        let time_to_live = describe_ttl(&key_info.life, response.log_time);
         Some(json!({
             "key": escape_for_ui(&record.key),
             "type": type_name(record.collection()),
@@ -181,7 +182,7 @@ pub(super) fn get_key(request: &KeyRequest<'_>, context: &Context) -> Result<Val
     // The key may have been created or deleted between the two requests.
     let (Some(value), Some(expiry)) = (value, &response.answer) else { return Ok(Value::Null) };
     let collection = collection.as_ref();
-    let (time_to_live, ..) = ttl::describe_expiry(expiry, response.log_time);
+    let time_to_live = describe_ttl(expiry, response.log_time);
 
     // Plain text is displayed verbatim, and anything else is escaped.
     let bytes = &value.value;
@@ -203,6 +204,13 @@ pub(super) fn get_key(request: &KeyRequest<'_>, context: &Context) -> Result<Val
         "elements": collection.map(format_elements),
         "stale": Staleness::from_response(&response, context).map(Staleness::describe),
     }))
+}
+
+fn describe_ttl(expiry: &KeyExpiry, now: LogTime) -> String {
+    match expiry {
+        KeyExpiry::Permanent => "no expiry".to_owned(),
+        _ => ttl::describe_expiry(expiry, now).0,
+    }
 }
 
 /// Fetches the expiry of each key, and the values that get a preview, in one request. The response

@@ -59,7 +59,15 @@ impl<'a> DecodedEntry<'a> {
         }
     }
 
-    /// Returns the command name, or else the name of the entry kind.
+    /// Returns the name of the type in text output.
+    pub(in crate::commands) fn display_name(&self) -> Cow<'static, str> {
+        match self.type_name() {
+            Cow::Borrowed(name) => Cow::Borrowed(display_name(name)),
+            unknown => unknown,
+        }
+    }
+
+    /// Returns the name of the type in JSON: that of the command, or else of the entry kind.
     pub(in crate::commands) fn type_name(&self) -> Cow<'static, str> {
         let kind = self.entry.kind();
         let name = match &self.body {
@@ -158,6 +166,15 @@ impl<'a> KeyWrite<'a> {
             _ => 0,
         };
         Some(KeyWrite::Key { key, value_bytes })
+    }
+}
+
+/// Replaces the older words that JSON keeps for two types.
+pub(in crate::commands) fn display_name(type_name: &str) -> &str {
+    match type_name {
+        "founding" => "bootstrap",
+        "point" => "checkpoint",
+        name => name,
     }
 }
 

@@ -1,11 +1,11 @@
-//! Filters log entries by index, time, key, user and type, as given on the command line.
+//! Filters log entries by index, term, time, key, user and type, as given on the command line.
 
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::os::unix::ffi::OsStrExt;
 
 use raft_ctl_args::{FilterArgs, RestorePoint};
-use raft_model::Index;
+use raft_model::{EntryHeader, Index, LogId};
 use raft_state::kv::KeyRange;
 
 use super::decoded::{DecodedEntry, KeyWrite};
@@ -26,6 +26,14 @@ pub(in crate::commands) enum EntryDate {
 }
 
 impl EntryDate {
+    /// `unix_nanos` is the entry's wall-clock time, if the log records it.
+    pub(in crate::commands) fn new(entry: EntryHeader, unix_nanos: Option<u64>) -> EntryDate {
+        match unix_nanos {
+            Some(unix_nanos) => EntryDate::WallClock(WallTime::from_nanos(unix_nanos)),
+            None => EntryDate::LogTime(WallTime::from_nanos(entry.time.0)),
+        }
+    }
+
     pub(in crate::commands) const fn wall_clock(self) -> Option<WallTime> {
         match self {
             EntryDate::WallClock(time) => Some(time),
@@ -53,6 +61,7 @@ impl fmt::Display for EntryDate {
 pub(in crate::commands) struct EntryFilter {
     pub(in crate::commands) indexes: RangeInclusive<Index>,
     times: RangeInclusive<WallTime>,
+    terms: Vec<u64>,
     key_ranges: Vec<KeyRange>,
     users: Vec<String>,
     types: Vec<String>,
@@ -62,6 +71,7 @@ impl EntryFilter {
     pub(in crate::commands) const ALL: EntryFilter = EntryFilter {
         indexes: Index::ZERO..=Index(u64::MAX),
         times: WallTime(0)..=WallTime(u64::MAX),
+        terms: Vec::new(),
         key_ranges: Vec::new(),
         users: Vec::new(),
         types: Vec::new(),
@@ -92,6 +102,7 @@ impl EntryFilter {
         EntryFilter {
             indexes: first_index..=last_index,
             times: earliest..=latest,
+            terms: args.terms.clone(),
             key_ranges: keys.chain(prefixes).collect(),
             users: args.users.clone(),
             types: args.types.clone(),
@@ -118,6 +129,7 @@ impl EntryFilter {
             && !self.filters_by_time()
             && !self.filters_by_user()
             && self.types.is_empty()
+            && self.terms.is_empty()
     }
 
     pub(in crate::commands) fn filters_by_time(&self) -> bool {
@@ -141,11 +153,13 @@ impl EntryFilter {
         index > *self.indexes.end() || time > *self.times.end()
     }
 
-    pub(in crate::commands) fn is_in_range(&self, index: Index, date: EntryDate) -> bool {
-        self.indexes.contains(&index) && self.times.contains(&date.estimate())
+    pub(in crate::commands) fn is_in_range(&self, id: LogId, date: EntryDate) -> bool {
+        self.indexes.contains(&id.index)
+            && (self.terms.is_empty() || self.terms.contains(&id.term.0))
+            && self.times.contains(&date.estimate())
     }
 
-    /// Whether an entry matches by user, type and key. `is_in_range` checks its index and time.
+    /// Whether an entry matches by user, type and key. `is_in_range` checks its id and time.
     pub(in crate::commands) fn matches(&self, decoded: &DecodedEntry<'_>) -> bool {
         let is_entry_user = |user: &String| decoded.user == Some(user);
         (self.users.is_empty() || self.users.iter().any(is_entry_user))

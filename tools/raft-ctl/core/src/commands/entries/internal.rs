@@ -109,7 +109,11 @@ fn settings_json(settings: Settings) -> Value {
 /// Describes a checkpoint: an entry at which all nodes compare their state hashes, and may take a
 /// snapshot.
 fn describe_checkpoint(checkpoint: Checkpoint) -> EntryDescription {
-    let text = if checkpoint.snapshot { "hash and snapshot here" } else { "hash here" };
+    let text = if checkpoint.snapshot {
+        "compare state hashes, take a snapshot"
+    } else {
+        "compare state hashes"
+    };
     EntryDescription::new(text.to_owned(), json!({ "snapshot": checkpoint.snapshot }))
 }
 

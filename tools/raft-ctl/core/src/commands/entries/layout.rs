@@ -4,7 +4,7 @@ use raft_model::Index;
 use raft_storage::LocatedEntry;
 
 use super::filter::EntryDate;
-use super::selected::SelectedEntry;
+use super::selected::{NodeEntry, SelectedEntry};
 use crate::output::{self, Output};
 
 /// The minimum width of the `data` column, even if the line then overflows.
@@ -61,17 +61,17 @@ impl ColumnLayout {
         format!("{time:.8}{}", if date.wall_clock().is_some() { "" } else { "~" })
     }
 
-    /// Formats the columns before `data`. `located` is `None` for an archived entry.
+    /// Formats the columns before `data`. `stored` is `None` for an archived entry.
     pub(super) fn line_prefix(
         self,
         selected: &SelectedEntry<'_>,
-        located: Option<LocatedEntry<'_>>,
+        stored: Option<NodeEntry<'_>>,
         type_name: &str,
     ) -> String {
         let entry = selected.decoded.entry;
         let index = entry.id().index.to_string();
         let date = self.format_date(selected.date);
-        let Some(located) = located else {
+        let Some(stored) = stored else {
             let index_width = self.index_width;
             return format!("{index:<index_width$} {date} {type_name:<TYPE_WIDTH$} ");
         };
@@ -85,7 +85,7 @@ impl ColumnLayout {
             &date,
             &bytes,
             &crc,
-            &format_location(located),
+            &output::or_dash(stored.location, format_location),
             type_name,
         ]) + marker
     }

@@ -19,11 +19,11 @@ mod selector;
 mod style;
 mod type_filter;
 
-pub(super) use self::decoded::{DecodedEntry, KeyWrite};
+pub(super) use self::decoded::{DecodedEntry, KeyWrite, display_name};
 pub(super) use self::filter::{EntryDate, EntryFilter};
 pub(super) use self::filter_warnings::FilterWarnings;
 pub(super) use self::layout::ColumnLayout;
 pub(super) use self::printer::{EntryPrinter, UNDATED_NOTE};
 pub(super) use self::replay::EntryReplayer;
-pub(super) use self::selected::SelectedEntry;
+pub(super) use self::selected::{NodeEntry, SelectedEntry};
 pub(super) use self::selector::EntrySelector;

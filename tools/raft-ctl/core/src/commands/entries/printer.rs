@@ -1,14 +1,13 @@
 //! Prints selected entries, one per line, followed by notes that explain the markers used.
 
 use raft_model::{EntryKind, Index};
-use raft_storage::LocatedEntry;
 
 use super::decoded::EntryBody;
 use super::executed::{DisplayItem, display_items};
 use super::filter::{EXPIRED_TYPE, EntryFilter};
 use super::flush::FlushSummary;
 use super::layout::ColumnLayout;
-use super::selected::SelectedEntry;
+use super::selected::{NodeEntry, SelectedEntry};
 use super::style::LineStyle;
 use crate::error::CliError;
 use crate::output::{self, DIM, Output, WARNING_STYLE, styled};
@@ -19,8 +18,7 @@ pub(in crate::commands) const UNDATED_NOTE: &str =
 const UNCERTAIN_NOTE: &str =
     "note: ? marks a write that may have failed; --replay shows the outcome";
 
-const UNCOMMITTED_NOTE: &str =
-    "note: UNCOMMITTED? marks an entry that these files don't record as committed";
+const UNCOMMITTED_NOTE: &str = "note: UNCOMMITTED? marks an entry that isn't known to be committed";
 
 /// A `FLUSHALL` or `FLUSHDB` deletes keys a page at a time, and is printed as one line. This is the
 /// maximum time between two pages of the same flush.
@@ -70,15 +68,15 @@ impl EntryPrinter {
     }
 
     /// Prints an entry and, with `--replay`, the keys that expired before and after its writes.
-    /// `located` has the entry's position in the log files, if known.
+    /// `stored` is `None` for an archived entry.
     pub(in crate::commands) fn print<'a>(
         &mut self,
         selected: &SelectedEntry<'a>,
-        located: Option<LocatedEntry<'a>>,
+        stored: Option<NodeEntry<'a>>,
         out: &mut Output,
     ) -> Result<(), CliError> {
         if out.is_json() {
-            return out.print_json(&selected.to_json(located));
+            return out.print_json(&selected.to_json(stored));
         }
         if selected.date.wall_clock().is_none() {
             self.add_note(UNDATED_NOTE);
@@ -100,13 +98,13 @@ impl EntryPrinter {
             self.add_note(UNCOMMITTED_NOTE);
         }
         let Some(result) = &selected.replay_result else {
-            return self.print_entry(selected, located, out);
+            return self.print_entry(selected, stored, out);
         };
         let [expired_before, expired_after] = &result.expired_keys;
-        let prefix = self.layout.line_prefix(selected, located, EXPIRED_TYPE);
+        let prefix = self.layout.line_prefix(selected, stored, EXPIRED_TYPE);
         self.print_expired(&prefix, expired_before, out)?;
         if selected.matches_filter {
-            self.print_entry(selected, located, out)?;
+            self.print_entry(selected, stored, out)?;
         }
         self.print_expired(&prefix, expired_after, out)
     }
@@ -156,15 +154,15 @@ impl EntryPrinter {
     fn print_entry(
         &mut self,
         selected: &SelectedEntry<'_>,
-        located: Option<LocatedEntry<'_>>,
+        stored: Option<NodeEntry<'_>>,
         out: &mut Output,
     ) -> Result<(), CliError> {
-        let mut type_name = selected.decoded.type_name();
+        let mut type_name = selected.decoded.display_name();
         if selected.is_outcome_uncertain() {
             type_name += "?";
             self.add_note(UNCERTAIN_NOTE);
         }
-        let prefix = self.layout.line_prefix(selected, located, &type_name);
+        let prefix = self.layout.line_prefix(selected, stored, &type_name);
         if let Some(page) = self.parse_flush_page(selected) {
             return self.add_flush_page(prefix, page, selected, out);
         }

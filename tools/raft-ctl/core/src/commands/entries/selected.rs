@@ -17,6 +17,16 @@ use crate::archive::WallTime;
 use crate::output::{self, Blob};
 use crate::transaction::format_expiry_policy;
 
+/// An entry of a node's log, as opposed to an archive.
+#[derive(Clone, Copy)]
+pub(in crate::commands) struct NodeEntry<'a> {
+    pub(in crate::commands) entry: EntryRef<'a>,
+    pub(in crate::commands) date: EntryDate,
+    pub(in crate::commands) is_committed: bool,
+    /// The entry's position in the files. `None` if it was read over the network.
+    pub(in crate::commands) location: Option<LocatedEntry<'a>>,
+}
+
 pub(in crate::commands) struct SelectedEntry<'a> {
     pub(in crate::commands) decoded: DecodedEntry<'a>,
     pub(in crate::commands) date: EntryDate,
@@ -55,9 +65,9 @@ pub(in crate::commands) struct EntryJson<'a> {
 struct StorageJson<'a> {
     bytes: usize,
     crc: String,
-    segment: &'a str,
-    offset: u64,
-    ends_block: bool,
+    segment: Option<&'a str>,
+    offset: Option<u64>,
+    ends_block: Option<bool>,
     date: Option<WallTime>,
     committed: bool,
 }
@@ -65,9 +75,7 @@ struct StorageJson<'a> {
 impl<'a> SelectedEntry<'a> {
     /// Wraps a single entry whose outcome is unknown.
     pub(in crate::commands) fn without_outcome(
-        entry: EntryRef<'a>,
-        date: EntryDate,
-        is_committed: bool,
+        NodeEntry { entry, date, is_committed, .. }: NodeEntry<'a>,
     ) -> SelectedEntry<'a> {
         SelectedEntry {
             decoded: DecodedEntry::new(entry),
@@ -87,23 +95,22 @@ impl<'a> SelectedEntry<'a> {
             && (self.is_session_closed || self.decoded.is_conditional())
     }
 
-    /// Builds the JSON object. `located` is the entry's position on disk, or `None` for an archived
-    /// entry.
-    pub(in crate::commands) fn to_json(&self, located: Option<LocatedEntry<'a>>) -> EntryJson<'a> {
+    /// Builds the JSON object. `stored` is `None` for an archived entry.
+    pub(in crate::commands) fn to_json(&self, stored: Option<NodeEntry<'a>>) -> EntryJson<'a> {
         let entry = self.decoded.entry;
-        let time_nanoseconds = located.map(|_| entry.time().0);
+        let time_nanoseconds = stored.map(|_| entry.time().0);
         EntryJson {
             index: entry.id().index.0,
             term: entry.id().term.0,
             time: time_nanoseconds.map_or(self.date.estimate(), WallTime::from_nanos),
             time_nanoseconds,
             type_name: self.decoded.type_name().into_owned(),
-            stored: located.map(|located| StorageJson {
+            stored: stored.map(|NodeEntry { location, .. }| StorageJson {
                 bytes: entry.bytes().len(),
                 crc: format!("{:08x}", entry.checksum()),
-                segment: located.segment,
-                offset: located.offset,
-                ends_block: located.ends_block,
+                segment: location.map(|located| located.segment),
+                offset: location.map(|located| located.offset),
+                ends_block: location.map(|located| located.ends_block),
                 date: self.date.wall_clock(),
                 committed: self.is_committed,
             }),

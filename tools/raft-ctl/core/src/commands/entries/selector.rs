@@ -67,7 +67,7 @@ impl EntrySelector {
             self.duplicates.record_close(session, index);
         }
         self.warnings.observe(&decoded, date);
-        if !self.filter.is_in_range(index, date) {
+        if !self.filter.is_in_range(entry.id(), date) {
             return Ok(None);
         }
         let mut has_expiries = false;

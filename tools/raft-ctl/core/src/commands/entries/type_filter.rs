@@ -6,7 +6,7 @@
 
 use raft_state::kv::{Action, Command, Effect, ExecutedCommand};
 
-use super::decoded::{DecodedEntry, EntryBody, KeyWrite, all_actions};
+use super::decoded::{DecodedEntry, EntryBody, KeyWrite, all_actions, display_name};
 use super::flush::{effects_in_runs, is_flush_marker};
 
 /// The type of an executed `FLUSHALL` or `FLUSHDB`.
@@ -101,5 +101,6 @@ fn matches_effect(types: &[String], key: &[u8], effect: Effect<'_>) -> bool {
 
 /// An empty list matches every type.
 fn matches_type(types: &[String], name: &str) -> bool {
-    types.is_empty() || types.iter().any(|type_name| type_name == name)
+    types.is_empty()
+        || types.iter().any(|type_name| type_name == name || type_name == display_name(name))
 }

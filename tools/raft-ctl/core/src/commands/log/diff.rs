@@ -1,15 +1,16 @@
 //! `log diff`: compare the logs of two nodes, entry by entry.
 
-use std::ops::ControlFlow;
+use std::ops::RangeInclusive;
 
 use raft_ctl_args::{DiffArgs, GlobalArgs};
-use raft_model::{Batch, BootstrapEntry, ClusterId, Index};
-use raft_storage::{Inspector, LogItem};
+use raft_model::{Batch, BootstrapEntry, ClusterId, EntryRef, Index};
+use raft_storage::Inspector;
 use serde::Serialize;
 
 use super::RangeJson;
 use super::listing::COMPACTED_MESSAGE;
-use super::source::{LogSource, print_json_result};
+use super::remote::Page;
+use super::source::{LogSource, SourceItem, print_json_result};
 use crate::commands::entries::{ColumnLayout, EntryFilter, EntryPrinter, SelectedEntry};
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -17,8 +18,9 @@ use crate::output::{
     self, ERROR_STYLE, JSON_VERSION, Output, SUCCESS_STYLE, WARNING_STYLE, styled,
 };
 
-/// The logs are compared in batches of this many entries, to bound memory use.
-const ENTRIES_PER_BATCH: usize = 1 << 17;
+/// The logs are compared in batches, which grow up to a size that bounds memory use.
+const FIRST_BATCH_ENTRIES: u64 = 1 << 10;
+const MAX_BATCH_ENTRIES: u64 = 1 << 17;
 
 #[derive(Serialize)]
 struct DiffJson {
@@ -43,7 +45,7 @@ struct LogJson {
 
 impl LogJson {
     fn new(source: &LogSource) -> LogJson {
-        LogJson { range: RangeJson::new(source.view.range()), commit: source.commit_index() }
+        LogJson { range: RangeJson::new(source.range()), commit: source.commit_index() }
     }
 }
 
@@ -67,21 +69,24 @@ pub(super) fn run(
     global: &GlobalArgs,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
-    let sources = [
-        LogSource::open(Some(&args.dir), global)?,
-        LogSource::open(args.other.as_deref(), global)?,
+    let mut sources = [
+        LogSource::open_path_or_node(&args.log, global)?,
+        match &args.other {
+            Some(other) => LogSource::open_path_or_node(other, global)?,
+            None => LogSource::open(None, global)?,
+        },
     ];
-    let log_ranges = sources.each_ref().map(|source| source.view.range());
+    let log_ranges = sources.each_ref().map(|source| source.range());
     let common_range = log_ranges[0]
         .zip(log_ranges[1])
         .map(|(left, right)| (left.0.max(right.0), left.1.min(right.1)));
     let common_range = common_range.filter(|(first, last)| first <= last);
-    let divergence = match common_range {
-        Some(range) => find_divergence(&sources, range)?,
-        None => None,
-    };
     let different_clusters =
         find_cluster_mismatch(&sources)?.map(|ids| ids.map(|id| id.to_string()));
+    let (common_range, divergence) = match common_range {
+        Some(range) => compare_entries(&mut sources, range)?,
+        None => (None, None),
+    };
     let logs_differ = divergence.is_some() || different_clusters.is_some();
     let outcome = match sources.each_ref().map(LogSource::check_integrity) {
         [Err(left), Err(right)] => Err(left.detail(right.summary())),
@@ -104,7 +109,7 @@ pub(super) fn run(
         return print_json_result(&report, outcome, out);
     }
     for (source, log_range) in sources.iter().zip(log_ranges) {
-        out.print_line(format!("{}  {}", format_range(log_range), source.path.display()))?;
+        out.print_line(format!("{}  {}", format_range(log_range), source.name()))?;
         out.print_line(format!("  {}", source.describe_commit()))?;
         source.warn_if_live(out)?;
     }
@@ -119,7 +124,7 @@ pub(super) fn run(
         (Some([left, right]), _) => {
             out.print_wrapped(&format!("{label}: {left} and {right}"), 2)?
         }
-        (None, Some(divergence)) => print_divergence(divergence, &sources, out)?,
+        (None, Some(divergence)) => print_divergence(divergence, &mut sources, out)?,
         _ if common_range.is_none() => out.print_line("the logs have no entry in common")?,
         _ if outcome.is_err() => {
             out.print_line(format!(
@@ -142,8 +147,10 @@ pub(super) fn run(
 fn find_cluster_mismatch(
     [left, right]: &[LogSource; 2],
 ) -> Result<Option<[ClusterId; 2]>, CliError> {
-    let cluster_id =
-        |source: &LogSource| source.view.identity()?.cluster.map(|(cluster_id, _)| cluster_id);
+    let cluster_id = |source: &LogSource| match source {
+        LogSource::Files(files) => files.view.identity()?.cluster.map(|(cluster_id, _)| cluster_id),
+        LogSource::Remote(log) => log.status.cluster,
+    };
     let Some(ids) = cluster_id(left).zip(cluster_id(right)) else { return Ok(None) };
     let bootstrap_hashes = bootstrap_entry_hash(left)?.zip(bootstrap_entry_hash(right)?);
     let is_mismatch = ids.0 != ids.1 || bootstrap_hashes.is_some_and(|(left, right)| left != right);
@@ -153,13 +160,17 @@ fn find_cluster_mismatch(
 /// Returns the hash of the cluster's first entry, which is read from the log or else from a
 /// snapshot header.
 fn bootstrap_entry_hash(source: &LogSource) -> Result<Option<u128>, CliError> {
+    let source = match source {
+        LogSource::Files(files) => files,
+        LogSource::Remote(log) => return Ok(log.history_hash),
+    };
     let snapshots = source.directory.as_ref().map(Inspector::snapshots).transpose()?;
     let mut headers = snapshots.into_iter().flatten().filter_map(|snapshot| snapshot.metadata.ok());
     let mut bootstrap = headers.next().map(|(_, header)| header.founding);
     let first = BootstrapEntry::ID.index;
-    source.read(first..=first, |item| {
-        if let LogItem::Entry(located) = item {
-            let batch = Batch::parse(located.entry.bytes().to_vec().into());
+    source.read(first..=first, &mut |item| {
+        if let SourceItem::Entry(stored) = item {
+            let batch = Batch::parse(stored.entry.bytes().to_vec().into());
             bootstrap = batch.and_then(BootstrapEntry::new).ok();
         }
         Ok(())
@@ -172,73 +183,69 @@ fn format_range(range: Option<(Index, Index)>) -> String {
     format!("entries {}..{}", output::format_count(first.0), output::format_count(last.0))
 }
 
-fn find_divergence(
-    [left, right]: &[LogSource; 2],
-    (mut next_index, last): (Index, Index),
-) -> Result<Option<Divergence>, CliError> {
-    loop {
-        let left_batch = read_fingerprints(left, next_index, last)?;
-        let Some(batch_end) = left_batch.last().map(|last| last.index) else { return Ok(None) };
-        let right_batch = read_fingerprints(right, next_index, batch_end)?;
+type IndexRange = Option<(Index, Index)>;
+
+/// Returns the range that was compared, and its first difference. The newest entries come first,
+/// because running nodes may compact the oldest ones meanwhile.
+fn compare_entries(
+    [left, right]: &mut [LogSource; 2],
+    (first, last): (Index, Index),
+) -> Result<(IndexRange, Option<Divergence>), CliError> {
+    let (mut batch_end, mut batch_len) = (last, FIRST_BATCH_ENTRIES);
+    let (mut compacted, mut divergence) = (first.previous(), None);
+    while batch_end > compacted {
+        let batch_start = Index(batch_end.0.saturating_sub(batch_len)).max(compacted).next();
+        let left_batch = read_fingerprints(left, batch_start..=batch_end, &mut compacted)?;
+        let right_batch = read_fingerprints(right, batch_start..=batch_end, &mut compacted)?;
         // Corrupt entries are missing from a batch, so match by log index rather than by position.
-        for right_entry in &right_batch {
-            let position =
-                left_batch.binary_search_by_key(&right_entry.index, |left_entry| left_entry.index);
-            if let Some(left_entry) = position
-                .ok()
-                .map(|position| left_batch[position])
-                .filter(|left_entry| left_entry != right_entry)
-            {
-                return Ok(Some(Divergence {
-                    index: left_entry.index.0,
-                    terms: [left_entry.term, right_entry.term],
-                }));
-            }
-        }
-        next_index = right_batch.last().map_or(batch_end, |last| last.index).next();
+        let difference = right_batch.iter().find_map(|right| {
+            let position = left_batch.binary_search_by_key(&right.index, |left| left.index).ok()?;
+            let left = &left_batch[position];
+            (left != right)
+                .then_some(Divergence { index: left.index.0, terms: [left.term, right.term] })
+        });
+        divergence = difference.or(divergence);
+        (batch_end, batch_len) = (batch_start.previous(), (batch_len * 2).min(MAX_BATCH_ENTRIES));
     }
+    if compacted >= first {
+        log::warn!("entries {first}..{}: {COMPACTED_MESSAGE}", compacted.min(last));
+    }
+    Ok(((compacted < last).then(|| (compacted.next(), last)), divergence))
 }
 
-/// Reads one batch of the intact entries in `first..=last`.
+/// Reads the intact entries in `range`. Raises `compacted` if the node has removed some of them.
 fn read_fingerprints(
-    source: &LogSource,
-    first: Index,
-    last: Index,
+    source: &mut LogSource,
+    range: RangeInclusive<Index>,
+    compacted: &mut Index,
 ) -> Result<Vec<EntryFingerprint>, CliError> {
     let mut fingerprints = Vec::new();
-    let mut compacted = None;
-    source.view.read(first..=last, &mut |item| {
-        match item {
-            LogItem::Entry(located) => {
-                let id = located.entry.id();
-                fingerprints.push(EntryFingerprint {
-                    index: id.index,
-                    term: id.term.0,
-                    checksum: located.entry.checksum(),
-                });
+    let mut add = |entry: EntryRef<'_>| {
+        let (index, term, checksum) = (entry.id().index, entry.id().term.0, entry.checksum());
+        fingerprints.push(EntryFingerprint { index, term, checksum });
+    };
+    let mut add_gap = |last: Index| *compacted = last.max(*compacted);
+    match source {
+        LogSource::Files(files) => files.read(range, &mut |item| {
+            match item {
+                SourceItem::Entry(stored) => add(stored.entry),
+                SourceItem::Compacted { last, .. } => add_gap(last),
+                SourceItem::Corrupt { .. } => {}
             }
-            LogItem::Compacted { first, last } => compacted = Some((first, last)),
-            _ => {}
-        }
-        if fingerprints.len() < ENTRIES_PER_BATCH {
-            ControlFlow::Continue(())
-        } else {
-            ControlFlow::Break(())
-        }
-    })?;
-    match compacted {
-        Some((first, last)) => {
-            Err(CliError::local_io(format!("entries {first}..{last}"), COMPACTED_MESSAGE)
-                .hint("run the command again"))
-        }
-        None => Ok(fingerprints),
-    }
+            Ok(())
+        }),
+        LogSource::Remote(log) => log.read_pages(range, |page| match page {
+            Page::Entries(batch) => batch.iter().for_each(&mut add),
+            Page::Compacted { last, .. } => add_gap(*last),
+        }),
+    }?;
+    Ok(fingerprints)
 }
 
 /// Prints the diverging entry of each log, and explains what the difference means.
 fn print_divergence(
     Divergence { index, terms }: Divergence,
-    sources: &[LogSource; 2],
+    sources: &mut [LogSource; 2],
     out: &mut Output,
 ) -> Result<(), CliError> {
     out.print_line(format!(
@@ -251,13 +258,8 @@ fn print_divergence(
     let mut printer = EntryPrinter::new(layout, EntryFilter::ALL);
     for source in sources {
         source.read(Index(index)..=Index(index), |item| {
-            let LogItem::Entry(located) = item else { return Ok(()) };
-            let selected = SelectedEntry::without_outcome(
-                located.entry,
-                source.entry_date(located.entry.header()),
-                source.is_committed(located.entry),
-            );
-            printer.print(&selected, Some(located), out)
+            let SourceItem::Entry(stored) = item else { return Ok(()) };
+            printer.print(&SelectedEntry::without_outcome(stored), Some(stored), out)
         })?;
         printer.finish(out)?;
     }

@@ -2,9 +2,9 @@
 
 use raft_ctl_args::{DumpArgs, GlobalArgs};
 
-use super::listing::{EntryLister, print_header};
+use super::listing::{EntryLister, column_layout, print_header};
 use super::source::LogSource;
-use crate::commands::entries::{ColumnLayout, EntryFilter};
+use crate::commands::entries::EntryFilter;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::Output;
@@ -16,13 +16,12 @@ pub(super) fn run(
 ) -> Result<Exit, CliError> {
     let filter =
         EntryFilter::new(&args.listing.filter, args.range.from, args.range.to).validate()?;
-    let source = LogSource::open(args.source.dir.as_deref(), global)?;
-    let layout =
-        ColumnLayout::new(out, args.listing.full, source.last_index()).with_offsets(args.offsets);
+    let mut source = LogSource::open(args.source.dir.as_deref(), global)?;
+    let layout = column_layout(&source, &args.listing, args.offsets, out)?;
     let mut lister = EntryLister::new(&source, &filter, &args.listing, layout)?;
     print_header(&source, layout, out)?;
     let last_index = *filter.indexes.end();
-    let print_result = lister.print_up_to(&source, last_index, out);
+    let print_result = lister.print_up_to(&mut source, last_index, out);
     lister.print_warnings();
     source.print_compaction_note(&filter);
     source.warn_if_out_of_range([args.range.from, args.range.to]);

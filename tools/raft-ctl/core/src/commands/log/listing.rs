@@ -3,9 +3,9 @@
 use raft_ctl_args::ListingArgs;
 use raft_model::{Index, LogId};
 use raft_state::kv::Machine;
-use raft_storage::LogItem;
 
-use super::source::LogSource;
+use super::files::LogFiles;
+use super::source::{LogSource, SourceItem};
 use crate::codes::ErrorCode;
 use crate::commands::entries::{
     ColumnLayout, EntryFilter, EntryPrinter, EntryReplayer, EntrySelector,
@@ -15,6 +15,10 @@ use crate::error::CliError;
 use crate::output::{DIM, Output, or_dash, styled, wrap_parts};
 
 pub(super) const COMPACTED_MESSAGE: &str = "the node has compacted its log before they were read";
+
+/// Over the network, about this much of the log before a listing is searched for the first attempts
+/// of retried writes.
+const REMOTE_LOOKBACK_BYTES: u64 = 4 << 20;
 
 pub(super) struct EntryLister {
     selector: EntrySelector,
@@ -33,41 +37,44 @@ impl EntryLister {
         layout: ColumnLayout,
     ) -> Result<EntryLister, CliError> {
         let selector = build_selector(source, filter, args)?;
+        let first_requested = *filter.indexes.start();
+        let mut next_index = selector.first_required_index();
+        if let LogSource::Remote(log) = source
+            && !args.replay
+        {
+            let lookback = log.entries_in(REMOTE_LOOKBACK_BYTES);
+            next_index = next_index.max(Index(first_requested.0.saturating_sub(lookback)));
+        }
         Ok(EntryLister {
-            next_index: selector.first_required_index(),
+            next_index,
             selector,
             printer: EntryPrinter::new(layout, filter.clone()),
-            first_requested: *filter.indexes.start(),
+            first_requested,
         })
     }
 
-    /// Continues the listing up to and including index `last`.
+    /// Continues the listing up to and including index `last`. After an error, another call resumes
+    /// it.
     pub(super) fn print_up_to(
         &mut self,
-        source: &LogSource,
+        source: &mut LogSource,
         last: Index,
         out: &mut Output,
     ) -> Result<(), CliError> {
         self.printer.print_late_commits(source.commit_index().map_or(Index::ZERO, Index), out)?;
         let result = source.read(self.next_index..=last, |item| match item {
-            LogItem::Entry(located) => {
-                let date = source.entry_date(located.entry.header());
-                match self.selector.select(
-                    located.entry,
-                    date,
-                    source.is_committed(located.entry),
-                )? {
-                    Some(selected) => self.printer.print(&selected, Some(located), out),
+            SourceItem::Entry(stored) => {
+                self.next_index = stored.entry.id().index.next();
+                match self.selector.select(stored.entry, stored.date, stored.is_committed)? {
+                    Some(selected) => self.printer.print(&selected, Some(stored), out),
                     None => Ok(()),
                 }
             }
-            LogItem::Corrupt { first, last } => self.print_gap((first, last), "damaged", out),
-            LogItem::Compacted { first, last } => {
+            SourceItem::Corrupt { first, last } => self.print_gap((first, last), "damaged", out),
+            SourceItem::Compacted { first, last } => {
                 self.print_gap((first, last), COMPACTED_MESSAGE, out)
             }
-            _ => Ok(()),
         });
-        self.next_index = last.min(source.last_index()).next();
         self.printer.finish(out)?;
         result
     }
@@ -82,11 +89,24 @@ impl EntryLister {
         reason: &str,
         out: &mut Output,
     ) -> Result<(), CliError> {
+        self.next_index = last.next();
         if last < self.first_requested {
             return Ok(());
         }
         self.printer.print_gap((first.max(self.first_requested), last), reason, out)
     }
+}
+
+pub(super) fn column_layout(
+    source: &LogSource,
+    args: &ListingArgs,
+    has_offsets: bool,
+    out: &Output,
+) -> Result<ColumnLayout, CliError> {
+    if has_offsets {
+        source.require_files("--offsets")?;
+    }
+    Ok(ColumnLayout::new(out, args.full, source.last_index()).with_offsets(has_offsets))
 }
 
 pub(super) fn build_selector(
@@ -102,7 +122,11 @@ pub(super) fn build_selector(
 /// Loads the state at which `--replay` starts: the latest state before index `first` from which the
 /// log continues, or else the earliest state from which it does.
 fn load_state_before(source: &LogSource, first: Index) -> Result<Machine, CliError> {
-    let base = source.view.base();
+    let base = source.base();
+    if base == LogId::ORIGIN && source.files().is_none() {
+        return Ok(Machine::new());
+    }
+    let source = source.require_files("--replay of a compacted log")?;
     let mut snapshots =
         source.directory.as_ref().map_or(Ok(Vec::new()), |directory| directory.snapshots())?;
     snapshots.retain(|snapshot| snapshot.last.index >= base.index);
@@ -146,25 +170,23 @@ pub(super) fn print_header(
     if out.is_json() {
         return Ok(());
     }
-    let meta = source.directory.as_ref().and_then(|directory| directory.metadata().ok());
-    let mut parts = Vec::new();
-    if let Some(identity) = meta.as_ref().map(|meta| meta.identity).or(source.view.identity()) {
-        let cluster =
-            identity.cluster.map_or_else(|| "none yet".to_owned(), |(id, _)| id.to_string());
-        parts.push(format!("node {}  cluster {cluster:.8}", identity.node));
-    }
-    if let Some(meta) = meta {
-        let vote =
-            meta.hard_state.vote.map_or_else(|| "nobody".to_owned(), |vote| vote.to_string());
-        parts.push(format!("term {}  voted_for {vote}", meta.hard_state.term));
-    }
-    let range = source.view.range();
+    let mut parts = match source {
+        LogSource::Files(files) => describe_owner(files),
+        LogSource::Remote(log) => {
+            let status = &log.status;
+            let cluster = or_dash(status.cluster, |id| id.to_string());
+            let role = status.role.name().replace('_', "-");
+            let node = format!("node {}  cluster {cluster:.8}", status.node.id);
+            vec![node, format!("term {}  {role}", status.term)]
+        }
+    };
+    let range = source.range();
     parts.push(format!("first {}", or_dash(range, |(first, _)| first.to_string())));
     parts.push(format!("last {}", or_dash(range, |(_, last)| last.to_string())));
     let commit =
         source.commit_index().map_or_else(|| "unknown".to_owned(), |index| index.to_string());
     parts.push(format!("commit {commit}"));
-    if let Some(directory) = &source.directory
+    if let Some(directory) = source.files().and_then(|files| files.directory.as_ref())
         && let Some(newest) = directory.snapshots()?.first()
     {
         parts.push(format!("snapshot {}", newest.last));
@@ -174,4 +196,21 @@ pub(super) fn print_header(
         out.print_line(styled(DIM, format!("# {line}")))?;
     }
     out.print_line(layout.header())
+}
+
+/// Returns the header's parts about the node that has written the files.
+fn describe_owner(files: &LogFiles) -> Vec<String> {
+    let meta = files.directory.as_ref().and_then(|directory| directory.metadata().ok());
+    let mut parts = Vec::new();
+    if let Some(identity) = meta.as_ref().map(|meta| meta.identity).or(files.view.identity()) {
+        let cluster =
+            identity.cluster.map_or_else(|| "none yet".to_owned(), |(id, _)| id.to_string());
+        parts.push(format!("node {}  cluster {cluster:.8}", identity.node));
+    }
+    if let Some(meta) = meta {
+        let vote =
+            meta.hard_state.vote.map_or_else(|| "nobody".to_owned(), |vote| vote.to_string());
+        parts.push(format!("term {}  voted_for {vote}", meta.hard_state.term));
+    }
+    parts
 }

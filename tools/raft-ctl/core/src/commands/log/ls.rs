@@ -6,7 +6,8 @@ use raft_storage::SegmentSummary;
 use serde::Serialize;
 
 use super::RangeJson;
-use super::source::{LogSource, print_json_result};
+use super::files::LogFiles;
+use super::source::print_json_result;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, JSON_VERSION, Output, Table};
@@ -65,7 +66,7 @@ pub(super) fn run(
     global: &GlobalArgs,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
-    let source = LogSource::open(args.dir.as_deref(), global)?;
+    let source = LogFiles::open(args.dir.as_deref(), global)?;
     let outcome = source.check_integrity().map(|()| Exit::Success);
     if out.is_json() {
         let segments = source.view.segments().map(SegmentJson::from).collect();

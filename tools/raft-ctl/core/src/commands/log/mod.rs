@@ -1,10 +1,12 @@
-//! Commands that inspect a log on disk. They are read-only, so the node may be running.
+//! Commands that inspect a node's log, in its files or over the network. They are read-only.
 
 mod commit;
 mod diff;
 mod dump;
+mod files;
 mod listing;
 mod ls;
+mod remote;
 mod show;
 mod source;
 mod stat;

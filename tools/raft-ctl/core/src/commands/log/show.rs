@@ -2,13 +2,12 @@
 
 use raft_ctl_args::{GlobalArgs, LogShowArgs};
 use raft_model::Index;
-use raft_storage::{LocatedEntry, LogItem};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::source::{LogSource, print_json_result};
+use super::source::{LogSource, SourceItem, print_json_result};
 use crate::codes::ErrorCode;
-use crate::commands::entries::SelectedEntry;
+use crate::commands::entries::{NodeEntry, SelectedEntry};
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, BOLD, Output, OwnedBlob, styled};
@@ -25,21 +24,18 @@ pub(super) fn run(
         || CliError::usage("<INDEX> is missing").hint("as in `raft-ctl -n 3 log show 812`");
     let (dir, index) = args.dir_and_index().ok_or_else(missing_index_error)?;
     let index = Index(index);
-    let source = LogSource::open(dir, global)?;
+    let mut source = LogSource::open(dir, global)?;
     // Corruption up to this entry fails the command, but only after the entry has been printed.
     let integrity = source.check_integrity_up_to(index).map(|()| Exit::Success);
+    let commit = source.commit_index();
     let mut result = None;
     source.read(index..=index, |item| {
-        let LogItem::Entry(located) = item else { return Ok(()) };
-        let selected = SelectedEntry::without_outcome(
-            located.entry,
-            source.entry_date(located.entry.header()),
-            source.is_committed(located.entry),
-        );
+        let SourceItem::Entry(stored) = item else { return Ok(()) };
+        let selected = SelectedEntry::without_outcome(stored);
         result = Some(if out.is_json() {
-            print_json_result(&selected.to_json(Some(located)), integrity.clone(), out)
+            print_json_result(&selected.to_json(Some(stored)), integrity.clone(), out)
         } else {
-            print_text(&selected, located, &source, args.full, out).and(integrity.clone())
+            print_text(&selected, stored, commit, args.full, out).and(integrity.clone())
         });
         Ok(())
     })?;
@@ -47,7 +43,8 @@ pub(super) fn run(
 }
 
 fn not_found_error(index: Index, source: &LogSource) -> CliError {
-    let contents = match source.view.range() {
+    let contents = match source.range() {
+        Some((first, last)) if (first..=last).contains(&index) => "was just compacted".to_owned(),
         Some((first, last)) => format!("holds {first}..{last}"),
         None => "is empty".to_owned(),
     };
@@ -56,40 +53,42 @@ fn not_found_error(index: Index, source: &LogSource) -> CliError {
 
 fn print_text(
     selected: &SelectedEntry<'_>,
-    located: LocatedEntry<'_>,
-    source: &LogSource,
+    stored: NodeEntry<'_>,
+    commit: Option<u64>,
     full: bool,
     out: &mut Output,
 ) -> Result<(), CliError> {
-    let entry = located.entry;
+    let entry = stored.entry;
     let date = selected
         .date
         .wall_clock()
         .map_or_else(|| "not in the log".to_owned(), |date| date.to_string());
     out.print_line(styled(
         BOLD,
-        format!("entry {}  {}", entry.id().index, selected.decoded.type_name()),
+        format!("entry {}  {}", entry.id().index, selected.decoded.display_name()),
     ))?;
     out.print_line(format!("  term      {}", entry.id().term))?;
-    let committed = match source.commit_index() {
+    let committed = match commit {
         _ if selected.is_committed => "yes".to_owned(),
         Some(index) => format!("possibly not: the known commit index is {index}"),
-        None => "possibly not: these files have no commit index".to_owned(),
+        None => "possibly not: the commit index is unknown".to_owned(),
     };
     out.print_line(format!("  committed {committed}"))?;
     out.print_line(format!("  date      {date}"))?;
     out.print_line(format!("  log time  {}", output::format_wall_time(entry.time().0)))?;
     out.print_line(format!("  bytes     {}", entry.bytes().len()))?;
     out.print_line(format!("  crc       {:08x}, correct", entry.checksum()))?;
-    out.print_line(format!("  segment   {}", located.segment))?;
-    let block_note = if located.ends_block { ", last entry of its block" } else { "" };
-    out.print_line(format!("  offset    {:#x}{block_note}", located.offset))?;
+    if let Some(located) = stored.location {
+        out.print_line(format!("  segment   {}", located.segment))?;
+        let block_note = if located.ends_block { ", last entry of its block" } else { "" };
+        out.print_line(format!("  offset    {:#x}{block_note}", located.offset))?;
+    }
     let fields = selected.json_fields();
     // Align the values with those above, whose labels take 9 columns.
-    let name_width = fields.keys().map(String::len).max().unwrap_or(0).max(9);
+    let name_width = fields.keys().map(|key| field_label(key).len()).max().unwrap_or(0).max(9);
     let max_width = if full { usize::MAX } else { out.width().saturating_sub(name_width + 3) };
     for (name, value) in &fields {
-        let mut name = name.as_str();
+        let mut name = field_label(name);
         for line in format_field(value, max_width) {
             out.print_line(format!("  {name:<name_width$} {line}"))?;
             name = "";
@@ -114,6 +113,17 @@ fn print_text(
     Ok(())
 }
 
+/// Returns the usual term for a JSON key.
+fn field_label(key: &str) -> &str {
+    match key {
+        "founder" => "created_by",
+        "seats" => "members",
+        "standing" => "role",
+        "max_answer_bytes" => "max_response_bytes",
+        key => key,
+    }
+}
+
 /// Formats a JSON field's value as lines of text.
 fn format_field(value: &Value, max_width: usize) -> Vec<String> {
     let format_scalar = |value: &Value| match OwnedBlob::deserialize(value) {
@@ -123,7 +133,9 @@ fn format_field(value: &Value, max_width: usize) -> Vec<String> {
         Ok(OwnedBlob(bytes)) => output::quote_truncated(&bytes, max_width),
         Err(_) => value.to_string(),
     };
-    let format_pair = |(name, value): (&String, &Value)| format!("{name} {}", format_scalar(value));
+    let format_pair = |(name, value): (&String, &Value)| {
+        format!("{} {}", field_label(name), format_scalar(value))
+    };
     let format_object = |object: &Map<_, _>| {
         output::wrap_parts(&object.iter().map(format_pair).collect::<Vec<_>>(), max_width)
     };

@@ -1,216 +1,210 @@
-//! The log that a `log` subcommand reads: a data directory, a copy of its `log` directory, or a
-//! single segment. Reads skip corrupt entries, so every subcommand finishes with this module's
-//! integrity check.
+//! The log that a `log` subcommand reads: a node's files if this host has them, or else the running
+//! node.
 
-use std::ops::{ControlFlow, RangeInclusive};
-use std::path::{Path, PathBuf};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::ops::RangeInclusive;
+use std::path::Path;
 
+use raft_client::Endpoint;
 use raft_ctl_args::{GlobalArgs, RestorePoint, warn_if_out_of_range};
-use raft_model::{EntryHeader, EntryRef, Index};
-use raft_storage::{Corruption, Inspector, LogItem, LogView, RealDisk, StorageError, VerifyIssue};
+use raft_model::{Index, LogId};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use super::commit::CommitTracker;
-use crate::archive::WallTime;
-use crate::codes::ErrorCode;
-use crate::commands::entries::{EntryDate, EntryFilter};
-use crate::context::data_directory;
+use super::files::LogFiles;
+use super::remote::RemoteLog;
+use crate::commands::entries::{EntryFilter, NodeEntry};
+use crate::context::{Context, load_config};
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{self, DIM, Output, WARNING_STYLE, styled};
+use crate::node_directory::{DirectoryProblem, NodeDirectory, announce};
+use crate::output::{self, Output};
 
-/// The maximum number of corrupt locations that an error lists.
-const MAX_LISTED_CORRUPTIONS: usize = 10;
+pub(super) enum LogSource {
+    Files(Box<LogFiles>),
+    Remote(Box<RemoteLog>),
+}
 
-/// How long to wait for a running node to record its last entries as committed, which usually takes
-/// a tenth of this.
-const COMMIT_WAIT: Duration = Duration::from_secs(1);
-const COMMIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
+pub(super) enum SourceItem<'a> {
+    Entry(NodeEntry<'a>),
+    Corrupt {
+        first: Index,
+        last: Index,
+    },
+    /// The node removed these entries before they could be read.
+    Compacted {
+        first: Index,
+        last: Index,
+    },
+}
 
-pub(super) struct LogSource {
-    pub(super) path: PathBuf,
-    /// `None` for segments outside a data directory.
-    pub(super) directory: Option<Inspector<RealDisk>>,
-    pub(super) view: LogView<RealDisk>,
-    /// Problems with the directory's identity and hard state.
-    pub(super) meta_issues: Vec<VerifyIssue>,
-    commit: CommitTracker,
+/// Where a followed log continues, if entries were replaced or unread ones were compacted.
+pub(super) struct Discontinuity {
+    pub(super) first_new: Index,
+    /// The entries from `first_new` up to here were read, and have since been replaced.
+    pub(super) last_replaced: Index,
 }
 
 impl LogSource {
+    /// Opens `path`, or else the log of the node that the global options select.
     pub(super) fn open(path: Option<&Path>, global: &GlobalArgs) -> Result<LogSource, CliError> {
-        LogSource::from_path(data_directory(path, global)?)
+        match (path, &global.node) {
+            (Some(_), _) => Ok(LogFiles::open(path, global)?.into()),
+            (None, Some(name)) => LogSource::open_node(name, global),
+            (None, None) if global.endpoints.len() == 1 => LogSource::connect(global),
+            (None, None) => Err(CliError::usage("each node has its own log, and none is selected")
+                .hint("select one with -n 3 or -e HOST:PORT, or give a data directory as DIR")),
+        }
     }
 
-    pub(super) fn from_path(path: PathBuf) -> Result<LogSource, CliError> {
-        if !path.is_file() {
-            return LogSource::from_directory(path);
-        }
-        if path.extension().is_some_and(|extension| extension == "snap") {
-            return Err(CliError::usage(format!("{} isn't a log segment", path.display()))
-                .hint("`raft-ctl snapshot show` and `snapshot verify` read snapshots"));
-        }
-        let view = LogView::open_segment(RealDisk, &path)?;
-        Ok(LogSource::from_view(path, view))
-    }
-
-    fn from_directory(path: PathBuf) -> Result<LogSource, CliError> {
-        let directory = match Inspector::open(RealDisk, &path) {
-            Err(error @ StorageError::NoDirectory { .. }) => {
-                if let Some(parent) = enclosing_data_directory(&path) {
-                    return LogSource::from_directory(parent);
-                }
-                let view = LogView::open_segments(RealDisk, &path)?.ok_or(error)?;
-                return Ok(LogSource::from_view(path, view));
+    /// Opens an argument that is a path if it exists, and may otherwise be a node's id, label or
+    /// address.
+    pub(super) fn open_path_or_node(
+        argument: &Path,
+        global: &GlobalArgs,
+    ) -> Result<LogSource, CliError> {
+        let is_id = |name: &str| name.parse::<u16>().is_ok();
+        // Without a configuration, only the node at an endpoint can confirm its id.
+        let is_node = |name: &str| match load_config(global) {
+            Ok(loaded) => loaded.config.node(name).is_some(),
+            Err(_) => is_id(name),
+        };
+        match argument.to_str().filter(|_| !argument.exists()) {
+            Some(address) if Endpoint::parse(address).is_ok() => {
+                let endpoints = vec![address.to_owned()];
+                LogSource::connect(&GlobalArgs { endpoints, node: None, ..global.clone() })
             }
-            result => result?,
+            Some(name) if is_node(name) => {
+                LogSource::open(None, &GlobalArgs { node: Some(name.to_owned()), ..global.clone() })
+            }
+            Some(name) if is_id(name) => Err(CliError::usage(format!(
+                "{name} is neither a directory nor a node of the configuration"
+            ))),
+            _ => LogSource::open(Some(argument), global),
+        }
+    }
+
+    fn open_node(name: &str, global: &GlobalArgs) -> Result<LogSource, CliError> {
+        let directory = load_config(global).and_then(|loaded| NodeDirectory::new(name, loaded));
+        // With --endpoints, raft.ini may describe another cluster.
+        let is_among_endpoints =
+            |directory: &NodeDirectory| global.endpoints.contains(&directory.node_address());
+        if !global.endpoints.is_empty() && !directory.as_ref().is_ok_and(is_among_endpoints) {
+            return LogSource::connect(global);
+        }
+        let directory = directory?;
+        let Err(problem) = directory.verify(global) else {
+            return Ok(LogFiles::from_path(directory.path)?.into());
         };
-        let meta_issues = directory.verify_metadata()?;
-        let view = directory.view()?;
-        let mut source = LogSource {
-            directory: Some(directory),
-            meta_issues,
-            ..LogSource::from_view(path, view)
-        };
-        source.commit.record_entries([source.view.base()]);
-        source.update_commit(source.is_live());
+        let description = directory.describe(&problem);
+        let source = LogSource::connect(global).map_err(|error| error.detail(&description))?;
+        if let DirectoryProblem::Foreign(_) = problem {
+            announce(&format!("note: {description}"), global);
+        }
         Ok(source)
     }
 
-    fn from_view(path: PathBuf, view: LogView<RealDisk>) -> LogSource {
-        LogSource {
-            path,
-            directory: None,
-            view,
-            meta_issues: Vec::new(),
-            commit: CommitTracker::default(),
+    fn connect(global: &GlobalArgs) -> Result<LogSource, CliError> {
+        Ok(LogSource::Remote(Box::new(RemoteLog::open(Context::new(global.clone())?)?)))
+    }
+
+    pub(super) fn files(&self) -> Option<&LogFiles> {
+        match self {
+            LogSource::Files(files) => Some(files),
+            LogSource::Remote(_) => None,
         }
     }
 
-    /// Reads the directory's commit index. With `should_wait`, a running node gets a moment to
-    /// record the commit of the view's last entries.
-    pub(super) fn update_commit(&mut self, should_wait: bool) {
-        // Lost blocks may have replaced entries before the commit index.
-        let directory = self.directory.as_ref().filter(|_| !self.view.may_have_stale_entries());
-        let Some(directory) = directory else { return };
-        self.commit.record_entries(self.view.run_ends());
-        let deadline = Instant::now() + COMMIT_WAIT;
-        while self.commit.index < self.last_index() {
-            self.commit.record_commits(&directory.known_commits());
-            if !should_wait || self.commit.index >= self.last_index() || Instant::now() >= deadline
-            {
-                break;
-            }
-            thread::sleep(COMMIT_POLL_INTERVAL);
+    /// Fails if the log is read over the network.
+    pub(super) fn require_files(&self, subject: &str) -> Result<&LogFiles, CliError> {
+        self.files().ok_or_else(|| {
+            CliError::usage(format!("{subject} needs the files of {}", self.name()))
+                .hint("run the command on the node's host, or give a copy of its directory as DIR")
+        })
+    }
+
+    pub(super) fn name(&self) -> String {
+        match self {
+            LogSource::Files(files) => files.path.display().to_string(),
+            LogSource::Remote(log) => log.name(),
         }
     }
 
-    /// Returns the highest index that is known to be committed.
-    pub(super) fn commit_index(&self) -> Option<u64> {
-        Some(self.commit.index.0).filter(|index| *index > 0)
-    }
-
-    pub(super) fn is_committed(&self, entry: EntryRef<'_>) -> bool {
-        entry.id().index <= self.commit.index
-    }
-
-    pub(super) fn describe_commit(&self) -> String {
-        match self.commit_index() {
-            None => "these files don't show which entries are committed".to_owned(),
-            Some(index) if index < self.last_index().0 => {
-                format!("committed up to entry {index}; later entries may be uncommitted")
-            }
-            Some(index) => format!("committed up to entry {index}, the last one"),
+    /// The entry after which the log starts.
+    pub(super) fn base(&self) -> LogId {
+        match self {
+            LogSource::Files(files) => files.view.base(),
+            LogSource::Remote(log) => log.base,
         }
-    }
-
-    /// Whether a running node is using the directory.
-    pub(super) fn is_live(&self) -> bool {
-        self.directory.as_ref().is_some_and(Inspector::is_live)
     }
 
     /// Returns the index of the last entry, or the base index if the log is empty.
     pub(super) fn last_index(&self) -> Index {
-        self.view.range().map_or(self.view.base().index, |(_, last)| last)
-    }
-
-    pub(super) fn entry_date(&self, header: EntryHeader) -> EntryDate {
-        match self.view.unix_nanos(header) {
-            Some(unix_nanos) => EntryDate::WallClock(WallTime::from_nanos(unix_nanos)),
-            None => EntryDate::LogTime(WallTime::from_nanos(header.time.0)),
+        match self {
+            LogSource::Files(files) => files.last_index(),
+            LogSource::Remote(log) => log.end.index,
         }
     }
 
-    pub(super) fn read(
-        &self,
-        range: RangeInclusive<Index>,
-        mut visit: impl FnMut(LogItem<'_>) -> Result<(), CliError>,
-    ) -> Result<(), CliError> {
-        let mut first_error = None;
-        self.view.read(range, &mut |item| match visit(item) {
-            Ok(()) => ControlFlow::Continue(()),
-            Err(error) => {
-                first_error = Some(error);
-                ControlFlow::Break(())
-            }
-        })?;
-        first_error.map_or(Ok(()), Err)
+    pub(super) fn range(&self) -> Option<(Index, Index)> {
+        let (base, last) = (self.base().index, self.last_index());
+        (base < last).then(|| (base.next(), last))
     }
 
-    /// Fails if anything is corrupt.
+    /// Returns the highest index that is known to be committed.
+    pub(super) fn commit_index(&self) -> Option<u64> {
+        match self {
+            LogSource::Files(files) => files.commit_index(),
+            LogSource::Remote(log) => Some(log.commit.0).filter(|index| *index > 0),
+        }
+    }
+
+    pub(super) fn describe_commit(&self) -> String {
+        match (self, self.commit_index()) {
+            (LogSource::Files(files), _) => files.describe_commit(),
+            (_, Some(commit)) => describe_known_commit(commit, self.last_index()),
+            (_, None) => "the node doesn't know which entries are committed".to_owned(),
+        }
+    }
+
+    /// Whether the log's node is running.
+    pub(super) fn is_live(&self) -> bool {
+        self.files().is_none_or(LogFiles::is_live)
+    }
+
+    pub(super) fn read(
+        &mut self,
+        range: RangeInclusive<Index>,
+        mut visit: impl FnMut(SourceItem<'_>) -> Result<(), CliError>,
+    ) -> Result<(), CliError> {
+        match self {
+            LogSource::Files(files) => files.read(range, &mut visit),
+            LogSource::Remote(log) => log.read(range, &mut visit),
+        }
+    }
+
+    /// Takes in the node's new entries. Unless the result is a discontinuity, entries that were
+    /// available before may no longer be.
+    pub(super) fn advance(&mut self) -> Result<Option<Discontinuity>, CliError> {
+        match self {
+            LogSource::Files(files) => files.advance(),
+            LogSource::Remote(log) => log.advance(),
+        }
+    }
+
+    /// Fails if the files are corrupt. A read over the network fails by itself.
     pub(super) fn check_integrity(&self) -> Result<(), CliError> {
-        self.check_integrity_up_to(Index(u64::MAX))
+        self.files().map_or(Ok(()), LogFiles::check_integrity)
     }
 
     /// Like `check_integrity`, but only warns about corruption after index `last`.
     pub(super) fn check_integrity_up_to(&self, last: Index) -> Result<(), CliError> {
-        if let Some(torn_tail) = self.view.torn_tail() {
-            let location = format!("{}: offset {:#x}", torn_tail.segment, torn_tail.offset);
-            log::warn!(
-                "{location}: the last block is incomplete, as after a crash, and is left out"
-            );
-        }
-        let meta_corruptions = self.meta_issues.iter().filter_map(|issue| match issue {
-            VerifyIssue::Damage(corruption) => Some(corruption),
-            VerifyIssue::Torn(_) | VerifyIssue::Note(_) => None,
-        });
-        let corruptions: Vec<&Corruption> =
-            meta_corruptions.chain(self.view.corruptions()).collect();
-        if corruptions.is_empty() {
-            return Ok(());
-        }
-        let path = output::shell_quote(self.path.as_os_str().as_encoded_bytes());
-        let error =
-            CliError::new(ErrorCode::Corrupt, format!("{} is damaged", self.path.display()))
-                .details(
-                    corruptions
-                        .iter()
-                        .copied()
-                        .take(MAX_LISTED_CORRUPTIONS)
-                        .map(describe_corruption),
-                )
-                .hint(format!(
-                    "only intact entries were read; `raft-ctl log verify {path}` says what to do"
-                ));
-        if self.view.may_have_stale_entries() {
-            return Err(error.detail(
-                "a later leader's blocks may be lost, so the entries before them may never have been committed",
-            ));
-        }
-        if corruptions.iter().all(|corruption| corruption.last_intact_index() >= last) {
-            log::warn!("{}", error.summary());
-            return Ok(());
-        }
-        Err(error)
+        self.files().map_or(Ok(()), |files| files.check_integrity_up_to(last))
     }
 
     /// Prints where a compacted log starts, so that an empty result isn't mistaken for "it never
     /// happened".
     pub(super) fn print_compaction_note(&self, filter: &EntryFilter) {
-        let base = self.view.base().index;
+        let base = self.base().index;
         let is_search =
             !filter.filters_only_by_index() || filter.indexes != EntryFilter::ALL.indexes;
         if is_search && base > Index::ZERO && *filter.indexes.start() <= base {
@@ -223,38 +217,27 @@ impl LogSource {
 
     /// Warns about indexes that the log hasn't reached, or that may have been meant as timestamps.
     pub(super) fn warn_if_out_of_range(&self, points: [Option<RestorePoint>; 2]) {
-        warn_if_out_of_range(points, self.view.base().index, self.last_index());
+        warn_if_out_of_range(points, self.base().index, self.last_index());
     }
 
-    /// Warns that the log of a running node may have grown.
+    /// Warns if a node is using the files.
     pub(super) fn warn_if_live(&self, out: &mut Output) -> Result<(), CliError> {
-        if !self.is_live() || out.is_json() {
-            return Ok(());
-        }
-        let text = "a node uses this directory, so its log may have grown since";
-        out.print_wrapped(&format!("{} {}", styled(WARNING_STYLE, "live"), styled(DIM, text)), 2)
+        self.files().map_or(Ok(()), |files| files.warn_if_live(out))
     }
 }
 
-/// Returns the data directory whose `log` directory is `path`.
-fn enclosing_data_directory(path: &Path) -> Option<PathBuf> {
-    let path = path.canonicalize().ok().filter(|path| path.ends_with("log"))?;
-    path.parent().filter(|parent| Inspector::open(RealDisk, parent).is_ok()).map(Path::to_owned)
+impl From<LogFiles> for LogSource {
+    fn from(files: LogFiles) -> LogSource {
+        LogSource::Files(Box::new(files))
+    }
 }
 
-fn describe_corruption(corruption: &Corruption) -> String {
-    let entries = match corruption.entries {
-        Some((first, Some(last))) if first == last => format!(", at entry {first}"),
-        Some((first, Some(last))) => format!(", among entries {first}..{last}"),
-        Some((first, None)) => format!(", from entry {first} on"),
-        None => String::new(),
-    };
-    format!(
-        "{}: offset {:#x}{entries}: {}",
-        corruption.file.display(),
-        corruption.offset,
-        corruption.what
-    )
+pub(super) fn describe_known_commit(commit: u64, last: Index) -> String {
+    if commit < last.0 {
+        format!("committed up to entry {commit}; later entries may be uncommitted")
+    } else {
+        format!("committed up to entry {commit}, the last one")
+    }
 }
 
 /// Prints a command's JSON result. If `outcome` is an error, the error's fields are merged into the

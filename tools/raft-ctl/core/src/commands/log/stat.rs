@@ -6,15 +6,17 @@ use std::time::Duration;
 
 use raft_ctl_args::{GlobalArgs, StatArgs};
 use raft_model::EntryHeader;
-use raft_storage::{LocatedEntry, LogItem};
 use serde::Serialize;
 
 use super::listing::COMPACTED_MESSAGE;
-use super::source::{LogSource, print_json_result};
+use super::source::{LogSource, SourceItem, print_json_result};
 use super::tally::{SizeStats, SizeTally};
 use crate::archive::WallTime;
 use crate::commands::du::usage::components_len;
-use crate::commands::entries::{DecodedEntry, EntryFilter, FilterWarnings, KeyWrite, UNDATED_NOTE};
+use crate::commands::entries::{
+    DecodedEntry, EntryDate, EntryFilter, FilterWarnings, KeyWrite, NodeEntry, UNDATED_NOTE,
+    display_name,
+};
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, Blob, JSON_VERSION, Output, Table};
@@ -30,7 +32,8 @@ struct StatJson<'a> {
     last: Option<u64>,
     entries: u64,
     bytes: u64,
-    blocks: u64,
+    /// `None` over the network.
+    blocks: Option<u64>,
     first_term: Option<u64>,
     last_term: Option<u64>,
     /// The `time` fields are log time (the leader's timestamps), and the `date` fields are
@@ -64,8 +67,8 @@ struct PrefixJson<'a> {
 
 #[derive(Default)]
 struct LogStats {
-    first_header: Option<EntryHeader>,
-    last_header: Option<EntryHeader>,
+    first: Option<(EntryHeader, EntryDate)>,
+    last: Option<(EntryHeader, EntryDate)>,
     block_count: u64,
     types: SizeTally,
     users: SizeTally,
@@ -83,23 +86,22 @@ pub(super) fn run(
         return Err(CliError::usage("the log has no entry for an expiry")
             .hint("`raft-ctl log dump --replay --type expired` lists them"));
     }
-    let source = LogSource::open(args.source.dir.as_deref(), global)?;
+    let mut source = LogSource::open(args.source.dir.as_deref(), global)?;
     let mut warnings = FilterWarnings::default();
     let mut stats = LogStats::default();
     source.read(filter.indexes.clone(), |item| {
         match item {
-            LogItem::Entry(located) => {
-                let decoded = DecodedEntry::new(located.entry);
-                let date = source.entry_date(located.entry.header());
-                warnings.observe(&decoded, date);
-                if filter.is_in_range(located.entry.id().index, date) && filter.matches(&decoded) {
-                    stats.record_entry(located, &decoded, &filter, args);
+            SourceItem::Entry(stored) => {
+                let decoded = DecodedEntry::new(stored.entry);
+                warnings.observe(&decoded, stored.date);
+                if filter.is_in_range(stored.entry.id(), stored.date) && filter.matches(&decoded) {
+                    stats.record_entry(stored, &decoded, &filter, args);
                 }
             }
-            LogItem::Compacted { first, last } => {
+            SourceItem::Compacted { first, last } => {
                 log::warn!("entries {first}..{last}: {COMPACTED_MESSAGE}")
             }
-            _ => {}
+            SourceItem::Corrupt { .. } => {}
         }
         Ok(())
     })?;
@@ -129,15 +131,15 @@ fn group_prefix<'a>(key: &'a [u8], args: &StatArgs) -> &'a [u8] {
 impl LogStats {
     fn record_entry(
         &mut self,
-        located: LocatedEntry<'_>,
+        stored: NodeEntry<'_>,
         decoded: &DecodedEntry<'_>,
         filter: &EntryFilter,
         args: &StatArgs,
     ) {
-        let entry = located.entry;
-        self.first_header.get_or_insert(entry.header());
-        self.last_header = Some(entry.header());
-        self.block_count += u64::from(located.ends_block);
+        let entry = stored.entry;
+        self.first.get_or_insert((entry.header(), stored.date));
+        self.last = Some((entry.header(), stored.date));
+        self.block_count += u64::from(stored.location.is_some_and(|located| located.ends_block));
         self.types.record(decoded.type_name().as_bytes(), entry.bytes().len());
         if let Some(user) = decoded.user {
             self.users.record(user.as_bytes(), entry.bytes().len());
@@ -152,12 +154,12 @@ impl LogStats {
     }
 
     fn to_json(&self, source: &LogSource, limit: usize) -> StatJson<'_> {
-        let bounds = [self.first_header, self.last_header];
+        let bounds = [self.first, self.last].map(|bound| bound.map(|(header, _)| header));
         let [first, last] = bounds.map(|header| Some(header?.id.index.0));
         let [first_term, last_term] = bounds.map(|header| Some(header?.id.term.0));
         let [first_time, last_time] =
             bounds.map(|header| Some(output::format_wall_time(header?.time.0)));
-        let [first_date, last_date] = bounds.map(|header| source.entry_date(header?).wall_clock());
+        let [first_date, last_date] = [self.first, self.last].map(|bound| bound?.1.wall_clock());
         let [start_nanos, end_nanos] =
             bounds.map(|header| header.map_or(0, |header| header.time.0));
         let prefixes = self.prefixes.sorted_by_size().take(limit);
@@ -168,7 +170,7 @@ impl LogStats {
             last,
             entries: self.types.total.count,
             bytes: self.types.total.bytes,
-            blocks: self.block_count,
+            blocks: source.files().map(|_| self.block_count),
             first_term,
             last_term,
             first_time,
@@ -191,23 +193,25 @@ impl LogStats {
     }
 
     fn print(&self, source: &LogSource, limit: usize, out: &mut Output) -> Result<(), CliError> {
-        let (Some(first), Some(last)) = (self.first_header, self.last_header) else {
-            return out.print_line(if source.view.range().is_some() {
+        let (Some((first, first_date)), Some((last, last_date))) = (self.first, self.last) else {
+            return out.print_line(if source.range().is_some() {
                 "no entry matches"
             } else {
                 "the log is empty"
             });
         };
         let total = self.types.total;
+        let blocks = source.files().map(|_| {
+            let mean = total.count as f64 / self.block_count.max(1) as f64;
+            format!("  {} blocks, {mean:.1} entries each", output::format_count(self.block_count))
+        });
         out.print_line(format!(
-            "entries {}..{}  {}  {} blocks, {:.1} entries each",
+            "entries {}..{}  {}{}",
             output::format_count(first.id.index.0),
             output::format_count(last.id.index.0),
             output::format_bytes(total.bytes),
-            output::format_count(self.block_count),
-            total.count as f64 / self.block_count.max(1) as f64
+            blocks.unwrap_or_default()
         ))?;
-        let [first_date, last_date] = [first, last].map(|header| source.entry_date(header));
         out.print_line(format!(
             "terms {}..{}  {first_date} .. {last_date}",
             first.id.term, last.id.term
@@ -218,7 +222,10 @@ impl LogStats {
             |(prefix, stats)| (output::quote_truncated(prefix, MAX_PREFIX_WIDTH), stats);
         print_table(
             ["TYPE", ">ENTRIES"],
-            self.types.sorted_by_size().map(escape_name),
+            self.types
+                .sorted_by_size()
+                .map(escape_name)
+                .map(|(name, stats)| (display_name(&name).to_owned(), stats)),
             total,
             out,
         )?;

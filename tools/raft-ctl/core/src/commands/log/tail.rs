@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use raft_ctl_args::{GlobalArgs, TailArgs};
 use raft_model::Index;
-use raft_storage::LogItem;
 
-use super::listing::{COMPACTED_MESSAGE, EntryLister, build_selector, print_header};
-use super::source::LogSource;
-use crate::commands::entries::{ColumnLayout, EntryFilter};
+use super::listing::{COMPACTED_MESSAGE, EntryLister, build_selector, column_layout, print_header};
+use super::source::{Discontinuity, LogSource, SourceItem};
+use crate::codes::ErrorCode;
+use crate::commands::entries::EntryFilter;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::Output;
@@ -31,54 +31,86 @@ pub(super) fn run(
         signals::exit_successfully_on_signal()?;
     }
     let mut source = LogSource::open(args.source.dir.as_deref(), global)?;
-    if args.follow && source.directory.is_none() {
+    if args.follow && source.files().is_some_and(|files| files.directory.is_none()) {
         return Err(CliError::usage(
             "--follow needs a data directory, since the log continues in other files",
         ));
     }
+    let layout = column_layout(&source, &args.listing, args.offsets, out)?;
     let mut filter = EntryFilter::new(&args.listing.filter, None, None);
-    filter.indexes = tail_start_index(&source, &filter, args)?..=MAX_INDEX;
-    let layout =
-        ColumnLayout::new(out, args.listing.full, source.last_index()).with_offsets(args.offsets);
+    filter.indexes = tail_start_index(&mut source, &filter, args)?..=MAX_INDEX;
     let mut lister = EntryLister::new(&source, &filter, &args.listing, layout)?;
     print_header(&source, layout, out)?;
-    lister.print_up_to(&source, MAX_INDEX, out)?;
+    let mut outage = OutageReporter { is_following: args.follow, is_reported: false };
+    outage.tolerate(lister.print_up_to(&mut source, MAX_INDEX, out))?;
     lister.print_warnings();
     source.check_integrity()?;
-    while let Some(directory) = source.directory.as_ref().filter(|_| args.follow) {
+    if !args.follow {
+        source.warn_if_live(out)?;
+        return Ok(Exit::Success);
+    }
+    loop {
         out.sleep(POLL_INTERVAL)?;
-        let last_seen_index = source.last_index();
-        let first_new_index = source.view.advance(directory)?;
-        if first_new_index <= last_seen_index.max(source.view.base().index) {
-            // Printed entries were overwritten, or unread ones were compacted. A replay can neither
-            // rewind nor skip entries, so start over.
-            source = LogSource::from_path(source.path)?;
-            let last_kept = first_new_index.previous();
-            let commit = source.commit_index().map_or(Index::ZERO, Index);
-            lister.printer.print_late_commits(commit.min(last_kept), out)?;
-            for (last, reason) in
-                [(last_seen_index, REPLACED_MESSAGE), (source.view.base().index, COMPACTED_MESSAGE)]
-            {
-                if first_new_index <= last {
-                    lister.printer.print_gap((first_new_index, last), reason, out)?;
-                }
-            }
+        let Some(discontinuity) = outage.tolerate(source.advance())? else { continue };
+        if let Some(discontinuity) = discontinuity {
+            print_discontinuity(&discontinuity, &source, &mut lister, out)?;
+            // A replay can neither rewind nor skip entries, so start over.
             drop(lister);
-            filter.indexes = first_new_index..=MAX_INDEX;
+            filter.indexes = discontinuity.first_new..=MAX_INDEX;
             lister = EntryLister::new(&source, &filter, &args.listing, layout)?;
-        } else {
-            source.update_commit(source.last_index() > last_seen_index);
         }
-        lister.print_up_to(&source, MAX_INDEX, out)?;
+        outage.tolerate(lister.print_up_to(&mut source, MAX_INDEX, out))?;
         source.check_integrity()?;
     }
-    source.warn_if_live(out)?;
-    Ok(Exit::Success)
+}
+
+/// Lets `--follow` wait for a node that is down, with one warning for each outage.
+struct OutageReporter {
+    is_following: bool,
+    is_reported: bool,
+}
+
+impl OutageReporter {
+    /// Returns `None` after an error that may pass.
+    fn tolerate<T>(&mut self, result: Result<T, CliError>) -> Result<Option<T>, CliError> {
+        match result {
+            Err(error) if self.is_following && error.code().is_retry_safe() => {
+                // The next look at the log shows what has changed.
+                if error.code() != ErrorCode::LogChanged && !self.is_reported {
+                    log::warn!("{}; waiting for the node", error.summary());
+                    self.is_reported = true;
+                }
+                Ok(None)
+            }
+            result => {
+                self.is_reported = false;
+                result.map(Some)
+            }
+        }
+    }
+}
+
+fn print_discontinuity(
+    &Discontinuity { first_new, last_replaced }: &Discontinuity,
+    source: &LogSource,
+    lister: &mut EntryLister,
+    out: &mut Output,
+) -> Result<(), CliError> {
+    let commit = source.commit_index().map_or(Index::ZERO, Index);
+    lister.printer.print_late_commits(commit.min(first_new.previous()), out)?;
+    for (last, reason) in
+        [(last_replaced, REPLACED_MESSAGE), (source.base().index, COMPACTED_MESSAGE)]
+    {
+        if first_new <= last {
+            lister.printer.print_gap((first_new, last), reason, out)?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the index of the first of the last `args.lines` entries that match the filter.
 fn tail_start_index(
-    source: &LogSource,
+    source: &mut LogSource,
     filter: &EntryFilter,
     args: &TailArgs,
 ) -> Result<Index, CliError> {
@@ -88,14 +120,13 @@ fn tail_start_index(
     let mut selector = build_selector(source, filter, &args.listing)?;
     let mut recent_matches = VecDeque::new();
     source.read(Index::ZERO..=MAX_INDEX, |item| {
-        if let LogItem::Entry(located) = item
-            && let date = source.entry_date(located.entry.header())
-            && selector.select(located.entry, date, source.is_committed(located.entry))?.is_some()
+        if let SourceItem::Entry(stored) = item
+            && selector.select(stored.entry, stored.date, stored.is_committed)?.is_some()
         {
             if recent_matches.len() as u64 == args.lines {
                 recent_matches.pop_front();
             }
-            recent_matches.push_back(located.entry.id().index);
+            recent_matches.push_back(stored.entry.id().index);
         }
         Ok(())
     })?;

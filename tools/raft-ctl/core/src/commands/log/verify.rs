@@ -6,8 +6,8 @@ use raft_storage::{Corruption, Integrity, SegmentSummary, TornTail, VerifyIssue,
 use serde::Serialize;
 
 use super::RangeJson;
+use super::files::LogFiles;
 use super::ls::SegmentJson;
-use super::source::LogSource;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{
@@ -43,7 +43,7 @@ pub(super) fn run(
     global: &GlobalArgs,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
-    let source = LogSource::open(args.dir.as_deref(), global)?;
+    let source = LogFiles::open(args.dir.as_deref(), global)?;
     let mut issues = source.meta_issues.clone();
     if let Some(directory) = &source.directory {
         let corruptions = directory.verify_snapshots(source.view.base())?;
@@ -156,7 +156,7 @@ fn format_segment(segment: &SegmentSummary, is_corrupt: bool) -> String {
 
 fn print_summary(
     report: &VerifyReport,
-    source: &LogSource,
+    source: &LogFiles,
     out: &mut Output,
 ) -> Result<(), CliError> {
     for issue in &report.findings {
@@ -180,7 +180,7 @@ fn print_summary(
     Ok(())
 }
 
-fn describe_corruption(corruption: &Corruption, source: &LogSource) -> String {
+fn describe_corruption(corruption: &Corruption, source: &LogFiles) -> String {
     let label = styled(ERROR_STYLE, "damaged");
     if corruption.file.starts_with("snapshots") {
         return format!(

@@ -72,7 +72,7 @@ function showError(error, prefix) {
   byId("browser").hidden = true;
   if (error instanceof Refusal && error.status === 403) {
     const title = `You may not read ${prefix ? "these" : "all"} keys.`;
-    const advice = "The right monitor shows no keys. If you may read some prefix, enter it above.";
+    const advice = "The monitor privilege shows no keys. If you may read a prefix, enter it above.";
     return fill("keys-notice", notice("warn", title, advice), dim(error.message));
   }
   const hint = error instanceof Refusal && error.hint;
@@ -93,7 +93,7 @@ function showPrefixes(sums) {
   fill("total", sums.is_complete ? all : `only the first ${all}`);
   const rows = sums.prefixes.map(({ prefix, keys, bytes: size }) => {
     const rest = prefix.slice(sums.prefix.length);
-    const name = rest ? link({ prefix }, rest) : html("span", { class: "dim" }, "no further part");
+    const name = rest ? link({ prefix }, rest) : html("span", { class: "dim" }, "(other keys)");
     const share = html("meter", {
       value: size,
       max: sums.bytes,

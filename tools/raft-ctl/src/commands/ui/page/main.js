@@ -35,7 +35,7 @@ function draw() {
 function showTrouble(error) {
   const isLocked = error instanceof Refusal && error.status === 401;
   const [title, text] = isLocked
-    ? ["This browser isn't admitted.", whyLocked]
+    ? ["This browser isn't logged in.", whyLocked]
     : ["raft-ctl ui doesn't answer.", "What you see is out of date. Is the command still running?"];
   fill("trouble", notice("bad", title, text));
   fill("health");

@@ -40,7 +40,7 @@ export function showNodes(report) {
   fill(
     "reasons",
     ...reasons.map(({ code, message }) => notice(kind, code, message)),
-    denial && notice("warn", "Load and elections need the right monitor.", denial),
+    denial && notice("warn", "Load and elections need the monitor privilege.", denial),
   );
   fill("nodes", ...status.nodes.map((node) => row(node, report)));
 }

@@ -23,7 +23,7 @@ export function showTimeline(report, { outages, remarks }, nowMs) {
   const items = groups(shown).map(item);
   const none = report.denial
     ? "You may not read the events."
-    : "No event tells of one in this time.";
+    : "None are recorded for this period.";
   fill("outages", ...(items.length ? items : [html("li", { class: "dim" }, none)]));
   fill("remarks", ...remarks.map((remark) => html("p", {}, remark)));
 }

@@ -1,0 +1,280 @@
+//! Tests of `raft-ctl log` on a host that doesn't have the nodes' directories, or has others.
+
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+
+use raft_test_cluster::harness::{
+    Cluster, ClusterSpec, NO_LOG_RETENTION, ProcessOutput, assert_contains, copy_directory,
+    data_files, find_in_file, flip_file_bit, make_leader, number_after, wait_until,
+};
+use serde_json::Value;
+
+use super::log_reading::{compact_log, parse_json_lines, put};
+
+/// Writes remote.ini, in which the data directories are below `workstation`.
+fn write_remote_config(cluster: &Cluster) {
+    let data = cluster.directory().join("data").display().to_string();
+    assert_contains(&cluster.config(), &[&data]);
+    let text = cluster.config().replace(&data, "workstation");
+    fs::write(cluster.directory().join("remote.ini"), text).unwrap();
+}
+
+fn remote(cluster: &Cluster, line: &str) -> ProcessOutput {
+    write_remote_config(cluster);
+    cluster.try_ctl(&format!("-c remote.ini {line}"))
+}
+
+fn address(cluster: &Cluster, id: u16) -> String {
+    let (host, port) = cluster.address(id);
+    format!("{host}:{port}")
+}
+
+/// Stores a directory of node 1 in `workstation`.
+fn copy_to_workstation(from: &Cluster, to: &Cluster) {
+    fs::create_dir_all(to.directory().join("workstation")).unwrap();
+    copy_directory(&from.data_directory(1), &to.directory().join("workstation/1"));
+}
+
+#[test]
+fn running_node_yields_the_same_entries_as_its_files() {
+    let mut cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let large_value = "x".repeat(300_000);
+    let mut marks = Vec::new();
+    for round in 0..3 {
+        cluster.node(1).shut_down();
+        cluster.start_node(1);
+        // Each term has several pages, so its clock offset is far from the mark.
+        (0..8).for_each(|_| cluster.client().put_until_acked("filler", &large_value));
+        marks.push(put(&cluster, &format!("mark {round} --client-id job{round} --seq 1")));
+        (0..8).for_each(|_| cluster.client().put_until_acked("filler", &large_value));
+    }
+    let last = put(&cluster, "mark 2 --client-id job2 --seq 1").max(put(&cluster, "last v"));
+    let show = |index| cluster.ctl(&format!("-n 1 log show {index} --json"));
+    let term = number_after(&show(marks[1]), "\"term\":");
+    wait_until("the commit on disk", || show(last).contains("\"committed\":true"));
+
+    let mut lines = vec![
+        (format!("dump --to {last} --type bootstrap,noop"), 5),
+        (format!("dump --from {} --to {} --key mark", marks[1], marks[2]), 2),
+        (format!("dump --term {term} --key mark"), 1),
+        (format!("tail --term {term} --term 1,000 --key mark"), 1),
+        ("dump --key mark --replay".to_owned(), 4),
+        ("tail --key mark --lines 1".to_owned(), 1),
+        (format!("stat --to {last} --type put"), 1),
+    ];
+    lines.extend(marks.iter().map(|index| (format!("show {index}"), 1)));
+    for (line, count) in lines {
+        let line = format!("-n 1 log {line} --json");
+        let mut expected = parse_json_lines(&cluster.ctl(&line));
+        let mut found = parse_json_lines(&remote(&cluster, &line).expect_code(0));
+        for (from_files, from_node) in expected.iter_mut().zip(&mut found) {
+            for key in ["segment", "offset", "ends_block", "blocks"] {
+                from_files.get_mut(key).map(Value::take);
+            }
+            // The node may append a checkpoint at any time.
+            for object in [from_files, from_node] {
+                object.get_mut("commit").map(Value::take);
+            }
+        }
+        assert_eq!(found, expected, "{line}");
+        assert_eq!(found.len(), count, "{line}");
+    }
+
+    let output = cluster.try_ctl(&format!("-e {} log dump --key last", address(&cluster, 1)));
+    assert_contains(&output.stderr, &["reading node 1 at ", "\"test\" over the network"]);
+    assert_contains(&output.expect_code(0), &["# node 1  cluster ", "put   \"last\" = \"v\""]);
+    assert_contains(&cluster.try_ctl("-n 1 log ls").stderr, &["the directory of node 1"]);
+    for types in ["bootstrap", "founding"] {
+        let text = remote(&cluster, &format!("-n 1 log stat --type {types}")).expect_code(0);
+        assert_contains(&text, &["\nbootstrap "]);
+    }
+    let text = remote(&cluster, "-n 1 log show 1").expect_code(0);
+    assert_contains(&text, &["entry 1  bootstrap", "members", "role voter"]);
+    let output = remote(&cluster, "-n 1 log show 161,491");
+    assert_contains(&output.stderr, &["there is no entry 161491"]);
+}
+
+#[test]
+fn what_needs_the_files_says_so() {
+    let cluster = Cluster::start_with(&ClusterSpec::SINGLE_NODE, NO_LOG_RETENTION);
+    cluster.wait_for_leader();
+    compact_log(&cluster);
+    for line in ["log ls", "log verify", "meta show", "log tail --offsets", "log dump --replay"] {
+        let output = remote(&cluster, &format!("-n 1 {line}"));
+        assert_contains(&output.stderr, &[" files", "on the node's host"]);
+        assert_eq!(output.expect_code(2), "");
+    }
+}
+
+#[test]
+fn directory_of_another_cluster_is_never_read() {
+    for (name, reason) in [("demo", r#"is named "demo", not "test""#), ("test", "doesn't use it")] {
+        let mut demo = Cluster::start_and_elect(&ClusterSpec { name, ..ClusterSpec::SINGLE_NODE });
+        put(&demo, "origin demo");
+        demo.node(1).shut_down();
+        let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+        put(&cluster, "origin real");
+        copy_to_workstation(&demo, &cluster);
+
+        let output = remote(&cluster, "-n 1 log tail --key origin");
+        assert_contains(&output.stderr, &["workstation/1 isn't the directory of node 1", reason]);
+        assert_contains(&output.expect_code(0), &[r#""origin" = "real""#]);
+        for line in ["log verify", "log ls", "meta show"] {
+            let output = remote(&cluster, &format!("-n 1 {line}"));
+            assert_contains(&output.stderr, &[reason]);
+            assert_eq!(output.expect_code(6), "");
+        }
+        assert_contains(&cluster.ctl("log dump workstation/1"), &[r#""origin" = "demo""#]);
+        let diff = remote(&cluster, "log diff 1 workstation/1").expect_code(1);
+        assert_contains(&diff, &["different clusters"]);
+    }
+}
+
+#[test]
+fn directory_of_a_stopped_node_is_checked_against_the_configuration() {
+    let mut cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let config = cluster.config();
+    cluster.replace_in_config("Name = test", "Name = other");
+    let output = cluster.try_ctl("-n 1 log tail");
+    assert_contains(&output.stderr, &[r#"is in cluster "test", not "other""#]);
+    output.expect_code(6);
+
+    cluster.node(1).shut_down();
+    let other_id = format!("Name = test\nClusterId = {}", "7".repeat(32));
+    for (from, to, reason) in [
+        ("Name = test", "Name = other", r#"is named "test", not "other""#),
+        ("Name = test", &other_id, "not 7777"),
+    ] {
+        cluster.write_config(&config.replace(from, to));
+        for (line, code) in [("-n 1 log verify", 6), ("-n 1 log tail", 3)] {
+            let output = cluster.try_ctl(line);
+            assert_contains(&output.stderr, &[reason]);
+            assert_eq!(output.expect_code(code), "");
+        }
+    }
+    cluster.write_config(&config.replace("Node1 =", "Node2 ="));
+    copy_directory(&cluster.data_directory(1), &cluster.data_directory(2));
+    assert_contains(&cluster.try_ctl("-n 2 meta show").stderr, &["it has the data of node 1"]);
+
+    // A node that has moved keeps its directory, and so does a running node of a renamed cluster.
+    cluster.write_config(&config);
+    cluster.reassign_ports();
+    cluster.ctl("-n 1 log verify");
+    cluster.replace_in_config("Name = test", "Name = renamed");
+    cluster.start_node(1);
+    cluster.wait_until_all_respond();
+    cluster.ctl("-n 1 log verify");
+}
+
+#[test]
+fn uncommitted_entries_are_read_compared_and_followed_without_a_leader() {
+    let mut cluster = Cluster::start_and_elect(&ClusterSpec::STABLE_LEADER);
+    make_leader(&cluster, 1);
+    put(&cluster, "balance 100");
+    cluster.wait_for_convergence();
+    write_remote_config(&cluster);
+    let mut tail = cluster.start_ctl("-c remote.ini -n 1 log tail -f --key balance");
+    tail.wait_for_output(r#""balance" = "100""#);
+    cluster.node(2).kill();
+    cluster.node(3).kill();
+    cluster.try_ctl("-n 1 put balance 999 --timeout 1s").expect_code(5);
+    let lost = r#"UNCOMMITTED? "balance" = "999""#;
+    tail.wait_for_output(lost);
+    cluster.node(1).kill();
+    tail.wait_for_output("waiting for the node");
+
+    cluster.start_node(2);
+    cluster.start_node(3);
+    cluster.client().put_until_acked("balance", "200");
+    cluster.node(2).kill();
+    cluster.node(3).kill();
+    cluster.start_node(1);
+    assert_eq!(cluster.wait_for_status(1).leader, None);
+    assert_contains(&remote(&cluster, "-n 1 log dump --key balance").expect_code(0), &[lost]);
+    let diff = remote(&cluster, "log diff 1 data/2").expect_code(1);
+    assert_contains(&diff, &["node 1 at ", "different from entry ", "two leaders wrote"]);
+
+    cluster.start_all();
+    tail.wait_for_outputs(&["never committed, and now replaced", r#""balance" = "200""#]);
+    assert_eq!(tail.output().matches(r#""balance" = "#).count(), 3, "{}", tail.output());
+    cluster.wait_for_convergence();
+    let by_address = format!("log diff {} {}", address(&cluster, 1), address(&cluster, 3));
+    for line in ["log diff 1 2", "-n 3 log diff A", &by_address] {
+        assert_contains(&remote(&cluster, line).expect_code(0), &["equal: both hold entries 1.."]);
+    }
+    assert_contains(&remote(&cluster, "log diff 1 7").stderr, &["7 is neither a directory nor"]);
+}
+
+#[test]
+fn slow_reader_does_not_hold_back_compaction() {
+    let mut cluster = Cluster::start_with(&ClusterSpec::SINGLE_NODE, NO_LOG_RETENTION);
+    let value = "x".repeat(1 << 19);
+    (0..12).for_each(|_| cluster.client().put_until_acked("filler", &value));
+    let last = put(&cluster, "mark before");
+    write_remote_config(&cluster);
+    let mut tail = cluster.start_ctl("-c remote.ini -n 1 log tail -f --key mark");
+    tail.wait_for_output("before");
+    tail.freeze();
+
+    // The dump blocks once the pipe is full, as it would under a pager.
+    let mut dump = cluster.ctl_command("-c remote.ini -n 1 log dump");
+    let mut dump = dump.stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(dump.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let first_line = lines.find(|line| line.contains("filler")).unwrap();
+    compact_log(&cluster);
+    let compacted = "the node has compacted its log before they were read";
+    let rest: Vec<String> = lines.collect();
+    assert!(rest.iter().any(|line| line.contains(compacted)));
+    // Each entry is either listed, or reported as missed.
+    let mut next = number_after(&first_line, "") + 1;
+    for line in &rest {
+        let indexes = line.trim_start_matches(|char: char| !char.is_ascii_digit());
+        assert_eq!(number_after(indexes, ""), next);
+        next = 1 + if line.starts_with("# entries") { number_after(line, "..") } else { next };
+    }
+    assert!(next > last);
+    assert!(dump.wait().unwrap().success());
+
+    put(&cluster, "mark between");
+    tail.signal(rustix::process::Signal::CONT);
+    tail.wait_for_outputs(&[compacted, "between"]);
+    cluster.node(1).kill();
+    cluster.start_node(1);
+    put(&cluster, "mark after");
+    tail.wait_for_output("\"after\"");
+    assert_eq!(tail.output().matches(r#""mark" = "#).count(), 3, "{}", tail.output());
+}
+
+#[test]
+fn reading_over_the_network_needs_the_backup_privilege() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec {
+        extra_settings: "StorageClass = InMemoryStorage",
+        ..ClusterSpec::SINGLE_NODE
+    });
+    put(&cluster, "secret value");
+    for role in ["admin", "backup", "monitor"] {
+        cluster.ctl(&format!("role set {role} --{role}"));
+        cluster.ctl(&format!("user add {role}-user --role {role}"));
+        let token = cluster.ctl(&format!("user token {role}-user"));
+        fs::write(cluster.directory().join(role), token).unwrap();
+    }
+    cluster.ctl("user enable admin-user --token-file admin");
+    for line in ["dump", "tail -f", "stat", "diff 1"] {
+        let output = cluster.try_ctl(&format!("-n 1 log {line} --token-file monitor"));
+        assert_contains(&output.stderr, &["needs the backup privilege"]);
+        assert_eq!(output.expect_code(6), "");
+    }
+    assert_contains(&cluster.ctl("-n 1 log dump --token-file backup"), &["secret"]);
+}
+
+#[test]
+fn entries_that_the_node_cannot_read_are_reported_as_corrupt() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    put(&cluster, "key needle");
+    let segment = data_files(&cluster, 1, "log", "seg").remove(0);
+    flip_file_bit(&segment, find_in_file(&segment, "needle"));
+    let output = remote(&cluster, "-n 1 log dump");
+    assert_contains(&output.stderr, &["can't read its log after entry ", "log verify"]);
+    output.expect_code(7);
+}

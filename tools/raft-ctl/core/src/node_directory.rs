@@ -1,0 +1,255 @@
+//! Derives a node's data directory from raft.ini, and checks that it really is that node's.
+//!
+//! The same path may exist on several hosts, and a workstation often has one left over from a local
+//! cluster.
+
+use std::io::ErrorKind;
+use std::net::UdpSocket;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use raft_ctl_args::{GlobalArgs, OutputFormat};
+use raft_model::{Batch, BootstrapEntry, Configuration};
+use raft_ops::config::{Config, LoadedConfig, NodeConfig, StorageClass};
+use raft_storage::{DirectoryIdentity, Inspector, RealDisk, StorageError};
+use raft_wire::StatusReply;
+
+use crate::codes::ErrorCode;
+use crate::context::{Context, find_node, load_config};
+use crate::error::CliError;
+use crate::output;
+
+/// How long to wait for a node's status. Commands that read files must also work while it is down.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+const IN_MEMORY_MESSAGE: &str = "with InMemoryStorage, the nodes keep their logs only in memory";
+
+/// The directory that raft.ini assigns to a node.
+pub(crate) struct NodeDirectory {
+    pub(crate) path: PathBuf,
+    node: NodeConfig,
+    loaded: LoadedConfig,
+}
+
+/// Why a node's files can't be read on this host.
+pub(crate) enum DirectoryProblem {
+    InMemory,
+    Missing,
+    Inaccessible(StorageError),
+    /// The directory isn't the node's, for this reason.
+    Foreign(String),
+}
+
+/// What a directory records about its cluster. Corruption may hide any of it.
+#[derive(Default)]
+struct RecordedCluster {
+    name: Option<String>,
+    configuration: Option<Configuration>,
+}
+
+/// Returns `path` if given, or else the data directory of `--node`. This is for commands that need
+/// the files.
+pub(crate) fn data_directory(
+    path: Option<&Path>,
+    global: &GlobalArgs,
+) -> Result<PathBuf, CliError> {
+    match (path, &global.node) {
+        (Some(path), _) => {
+            if !path.exists() && load_config(global).is_ok_and(|it| is_in_memory(&it.config)) {
+                return Err(in_memory_error().detail(format!("{} doesn't exist", path.display())));
+            }
+            Ok(path.to_owned())
+        }
+        (None, Some(name)) => {
+            let directory = NodeDirectory::new(name, load_config(global)?)?;
+            directory.verify(global).map_err(|problem| directory.to_error(problem))?;
+            Ok(directory.path)
+        }
+        (None, None) => Err(CliError::usage("the data directory <DIR> is missing").hint(
+            "this command reads files: give a directory, such as datasets/raft/3, or name a node \
+             on this host: -n 3",
+        )),
+    }
+}
+
+/// Tells the user what a command reads, unless the output is meant for a program.
+pub(crate) fn announce(text: &str, global: &GlobalArgs) {
+    if global.format() == OutputFormat::Text {
+        output::print_note(text);
+    }
+}
+
+impl NodeDirectory {
+    pub(crate) fn new(name: &str, loaded: LoadedConfig) -> Result<NodeDirectory, CliError> {
+        let tip = "-n selects a node; `log tail` takes the number of entries as --lines";
+        let node = find_node(name, &loaded.config).map_err(|error| error.detail(tip))?.clone();
+        Ok(NodeDirectory { path: loaded.config.data_directory(&node), node, loaded })
+    }
+
+    pub(crate) fn node_address(&self) -> String {
+        self.node.address().to_string()
+    }
+
+    /// Checks that the directory is the node's. If so, tells the user that it is being read.
+    pub(crate) fn verify(&self, global: &GlobalArgs) -> Result<(), DirectoryProblem> {
+        let is_in_memory = is_in_memory(&self.loaded.config);
+        let inspector = Inspector::open(RealDisk, &self.path).map_err(|error| match error {
+            _ if is_in_memory => DirectoryProblem::InMemory,
+            StorageError::NoDirectory { .. } => DirectoryProblem::Missing,
+            StorageError::Disk { source, .. } if source.kind() == ErrorKind::NotADirectory => {
+                DirectoryProblem::Missing
+            }
+            error => DirectoryProblem::Inaccessible(error),
+        })?;
+        let recorded = RecordedCluster::read(&inspector);
+        if let Some(reason) = self.find_mismatch(&inspector, &recorded, global) {
+            return Err(DirectoryProblem::Foreign(reason));
+        }
+        let (path, id) = (self.path.display(), self.node.id);
+        if is_in_memory {
+            log::warn!("a node with InMemoryStorage doesn't use {path}");
+        }
+        let cluster = recorded.name.map(|name| format!(" of cluster {name:?}")).unwrap_or_default();
+        announce(&format!("reading {path}, the directory of node {id}{cluster}"), global);
+        Ok(())
+    }
+
+    fn find_mismatch(
+        &self,
+        inspector: &Inspector<RealDisk>,
+        recorded: &RecordedCluster,
+        global: &GlobalArgs,
+    ) -> Option<String> {
+        let identity = read_identity(inspector);
+        if let Some(reason) = identity.and_then(|identity| self.compare_identity(identity)) {
+            return Some(reason);
+        }
+        let address = recorded.address_of(&self.node);
+        let has_same_address = address == Some(&self.node_address());
+        let difference = self.compare_name(recorded.name.as_ref()).or_else(|| {
+            let has_same_id = self.loaded.config.cluster.cluster_id.is_some();
+            let is_plausible = has_same_address || has_same_id || is_on_this_host(&self.node);
+            (!is_plausible).then(|| match address {
+                Some(address) => format!("its node had the address {address}"),
+                None => "the node is on another host".to_owned(),
+            })
+        });
+        if difference.is_none() && has_same_address && inspector.is_live() {
+            return None;
+        }
+        // Names and addresses can change, and copies of a directory look alike. So a running node
+        // has the last word.
+        let Some(status) = self.query_node(global) else { return difference };
+        // The node may have started just now.
+        let is_live = Inspector::open(RealDisk, &self.path).is_ok_and(|it| it.is_live());
+        let uses_directory = is_live
+            && identity.is_some_and(|identity| identity.incarnation == status.node.incarnation)
+            && self.compare_name(Some(&status.cluster_name)).is_none();
+        (!uses_directory)
+            .then(|| difference.unwrap_or_else(|| "the running node doesn't use it".to_owned()))
+    }
+
+    fn compare_identity(&self, identity: DirectoryIdentity) -> Option<String> {
+        if identity.node != self.node.id {
+            return Some(format!("it has the data of node {}", identity.node));
+        }
+        let (found, expected) = (identity.cluster?.0, self.loaded.config.cluster.cluster_id?);
+        (found != expected).then(|| format!("its cluster has the id {found}, not {expected}"))
+    }
+
+    fn compare_name(&self, found: Option<&String>) -> Option<String> {
+        let (found, expected) = (found?, &self.loaded.config.cluster.name);
+        (self.loaded.is_set("Cluster", "Name") && found != expected)
+            .then(|| format!("its cluster is named {found:?}, not {expected:?}"))
+    }
+
+    fn query_node(&self, global: &GlobalArgs) -> Option<Box<StatusReply>> {
+        let context = Context::new(GlobalArgs { endpoints: Vec::new(), ..global.clone() }).ok()?;
+        let timeout = context.timeout().min(STATUS_TIMEOUT);
+        context.direct_client(&context.endpoints[0], timeout).status().ok()
+    }
+
+    pub(crate) fn describe(&self, problem: &DirectoryProblem) -> String {
+        let (path, node) = (self.path.display(), self.node.id);
+        match problem {
+            DirectoryProblem::InMemory => IN_MEMORY_MESSAGE.to_owned(),
+            DirectoryProblem::Missing => format!("this host has no data of node {node} in {path}"),
+            DirectoryProblem::Inaccessible(error) => error.to_string(),
+            DirectoryProblem::Foreign(reason) => {
+                format!("{path} isn't the directory of node {node}: {reason}")
+            }
+        }
+    }
+
+    fn to_error(&self, problem: DirectoryProblem) -> CliError {
+        let message = self.describe(&problem);
+        let hint = format!(
+            "this command reads files: run it on the node's host ({}), or give a directory as DIR. \
+             `log dump`, `tail`, `show`, `stat` and `diff` also work over the network",
+            self.node.host
+        );
+        match problem {
+            DirectoryProblem::InMemory => in_memory_error(),
+            DirectoryProblem::Missing => CliError::usage(message).hint(hint),
+            DirectoryProblem::Inaccessible(error) => error.into(),
+            DirectoryProblem::Foreign(_) => {
+                CliError::new(ErrorCode::WrongCluster, message).hint(hint)
+            }
+        }
+    }
+}
+
+impl RecordedCluster {
+    fn read(inspector: &Inspector<RealDisk>) -> RecordedCluster {
+        let snapshots = inspector.snapshots().into_iter().flatten();
+        let newest = snapshots.filter_map(|snapshot| snapshot.metadata.ok()).next();
+        let (bootstrap, configuration) = match newest {
+            Some((_, header)) => (header.founding, Some(header.configuration.1)),
+            None => match read_bootstrap_entry(inspector) {
+                Some(entry) => (entry, None),
+                None => return RecordedCluster::default(),
+            },
+        };
+        let bootstrap = bootstrap.bootstrap();
+        RecordedCluster {
+            name: Some(bootstrap.name.clone()),
+            configuration: configuration.or_else(|| Some(bootstrap.configuration.clone())),
+        }
+    }
+
+    fn address_of(&self, node: &NodeConfig) -> Option<&String> {
+        let members = self.configuration.as_ref()?.members();
+        members.iter().find(|member| member.id == node.id).map(|member| &member.address)
+    }
+}
+
+fn read_bootstrap_entry(inspector: &Inspector<RealDisk>) -> Option<BootstrapEntry> {
+    let (index, mut encoded) = (BootstrapEntry::ID.index, bytes::BytesMut::new());
+    let result = inspector.for_each_entry(index, index, &mut |entry| {
+        entry.header.encode(&entry.payload, &mut encoded);
+        false
+    });
+    result.ok().and_then(|()| Batch::parse(encoded.freeze()).and_then(BootstrapEntry::new).ok())
+}
+
+/// Each segment repeats the identity, which helps if the directory's other files are corrupt.
+fn read_identity(inspector: &Inspector<RealDisk>) -> Option<DirectoryIdentity> {
+    let stored = inspector.metadata().ok().map(|metadata| metadata.identity);
+    stored.or_else(|| inspector.view().ok()?.identity())
+}
+
+/// Only an address of this host can be bound.
+fn is_on_this_host(node: &NodeConfig) -> bool {
+    UdpSocket::bind((node.host.as_str(), 0)).is_ok()
+}
+
+fn is_in_memory(config: &Config) -> bool {
+    config.cluster.storage_class != StorageClass::File
+}
+
+fn in_memory_error() -> CliError {
+    CliError::usage(IN_MEMORY_MESSAGE).hint(
+        "`raft-ctl -n NODE log dump` reads the log of a running node; for a log on disk, set \
+         StorageClass = FileStorage in raft.ini",
+    )
+}
