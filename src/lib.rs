@@ -84,10 +84,7 @@
 //! # let directory = temporary.path().join("data");
 //! let node = Node::<Counter>::start(Options::without_file(1, nodes, directory))?;
 //! # while node.client().query::<Counter>(&()).is_err() {}
-//! let client: AsyncClient = node.async_client();
-//! // In a session, a command takes effect once, even if the client must retry it. Each client
-//! // needs a name of its own.
-//! client.open_session(b"counter-1").await?;
+//! let client = AsyncClient::connect(&node).await?;
 //! client.propose::<Counter>(&5).await?;
 //! assert_eq!(client.query::<Counter>(&()).await?.answer, 5);
 //! node.begin_shutdown();

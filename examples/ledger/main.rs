@@ -12,15 +12,14 @@ mod machine;
 
 use std::env;
 use std::error::Error;
-use std::path::PathBuf;
 use std::process::ExitCode;
 
 use machine::{Command, Ledger};
-use raft_node::client::{Client, ClientAuthFiles, Options};
-use raft_node::config::{self, Overrides};
+use raft_node::client::Client;
 
 fn main() -> Result<ExitCode, Box<dyn Error>> {
     let args: Vec<String> = env::args().skip(1).collect();
+    let connect = || Client::connect_with_config("raft.ini");
     let command = match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["open", account, balance] => {
             Command::Open { account: account.into(), balance: balance.parse()? }
@@ -37,21 +36,6 @@ fn main() -> Result<ExitCode, Box<dyn Error>> {
         // Any other arguments start a node.
         _ => return Ok(raft_node::cli::run::<Ledger>()),
     };
-    let mut client = connect()?;
-    // In a session, a command takes effect once, even if it is retried on the next leader.
-    client.open_session(format!("ledger-{:016x}", rand::random::<u64>()).as_bytes())?;
-    let reply = client.propose::<Ledger>(&command)?.answer;
-    // If this fails, the session expires by itself.
-    let _ = client.close_session();
+    let reply = connect()?.propose::<Ledger>(&command)?.answer;
     Ok(reply.map(|()| ExitCode::SUCCESS)?)
-}
-
-/// Returns a client for the nodes in raft.ini.
-fn connect() -> Result<Client, Box<dyn Error>> {
-    let path = env::var_os("RAFT_CONFIG").map_or("raft.ini".into(), PathBuf::from);
-    let loaded = config::load(&path, &Overrides::default(), env::vars_os());
-    let loaded = loaded.map_err(|errors| errors.to_string())?;
-    let auth = ClientAuthFiles::default().load(Some(loaded.tls()))?;
-    let auth = auth.cluster_id(loaded.config.cluster.cluster_id);
-    Ok(Client::from_setup(Options::from_config(&loaded.config).with_auth(&auth)))
 }

@@ -13,12 +13,10 @@ mod machine;
 mod sql;
 
 use std::env;
-use std::path::Path;
 use std::process::ExitCode;
 
 use machine::Sqlite;
-use raft_node::client::{Client, Options};
-use raft_node::config::{self, Overrides};
+use raft_node::client::Client;
 use raft_node::machine::{Error, Machine};
 
 fn main() -> Result<ExitCode, Error> {
@@ -27,14 +25,10 @@ fn main() -> Result<ExitCode, Error> {
         return Ok(raft_node::cli::run_with(Sqlite::open));
     }
     let request = serde_json::to_vec(&Vec::from_iter(env::args().skip(2)))?;
-    let loaded = config::load(Path::new("raft.ini"), &Overrides::default(), env::vars_os());
-    let loaded = loaded.map_err(|errors| errors.to_string())?;
-    let mut client = Client::new(Options::from_config(&loaded.config));
+    let mut client = Client::connect_with_config("raft.ini")?;
     let reply = if subcommand == "query" {
         client.query_bytes(Sqlite::NAME, &request)?.answer
     } else {
-        // In a session, a command takes effect once, even if it is retried on the next leader.
-        client.open_session(format!("sql-{:016x}", rand::random::<u64>()).as_bytes())?;
         client.propose_bytes(Sqlite::NAME, &request)?.answer
     };
     let rows: Result<serde_json::Value, String> = serde_json::from_slice(&reply)?;

@@ -7,7 +7,7 @@ use raft_ops::config::{self, LoadedConfig, Overrides};
 use crate::{ClientAuth, ClientError, ClientSetup, Endpoint, Options};
 
 /// The argument of [`Client::connect`](crate::Client::connect): a comma-separated list of
-/// `host:port`, [`Options`], or a [`ClientSetup`] with credentials.
+/// `host:port`, [`Options`], a [`ClientSetup`] with credentials, or an embedded node.
 pub trait IntoClientSetup {
     /// Converts the argument.
     ///

@@ -23,7 +23,7 @@ use std::thread::{self, JoinHandle};
 
 use log::Level;
 use mio::net::UnixStream;
-use raft_client::{Client, ClientAuth, ClientAuthFiles, ClientSetup};
+use raft_client::{Client, ClientAuth, ClientAuthFiles, ClientError, ClientSetup, IntoClientSetup};
 use raft_model::events::{LogEvent, log_event};
 use raft_model::log_target;
 use raft_model::{Index, NodeId, Term};
@@ -180,6 +180,13 @@ impl<M: StateMachine> Node<M> {
     }
 }
 
+/// Lets `connect` take a node, whose addresses and credentials it then uses.
+impl<M> IntoClientSetup for &Node<M> {
+    fn into_client_setup(self) -> Result<ClientSetup, ClientError> {
+        Ok(self.client_setup.clone())
+    }
+}
+
 impl<M> Node<M> {
     fn launch(
         options: Options,
@@ -245,9 +252,8 @@ impl<M> Node<M> {
         Err(ExitReason::Clean.into())
     }
 
-    /// Creates a cluster client for [proposals](Client::propose_bytes) and queries. It finds the
-    /// leader on any node. Give each thread its own client, and open a session for exactly-once
-    /// commands.
+    /// Creates a client without a session, and without waiting for a leader. For exactly-once
+    /// commands, pass the node to [`Client::connect`] instead.
     #[must_use]
     pub fn client(&self) -> Client {
         Client::from_setup(self.client_setup.clone())

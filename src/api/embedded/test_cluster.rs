@@ -126,10 +126,10 @@ impl<M> TestCluster<M> {
         self.hosts.addresses.join(",")
     }
 
-    /// Creates a client for all nodes, as [`Node::client`] does.
+    /// Creates a client for all nodes, like that of [`Client::connect`].
     #[must_use]
     pub fn client(&self) -> Client {
-        Client::from_setup(self.client_setup.clone())
+        Client::managed(self.client_setup.clone())
     }
 
     /// Creates an async client for all nodes. Requires the `tokio` feature.
@@ -140,7 +140,7 @@ impl<M> TestCluster<M> {
     #[cfg(feature = "tokio")]
     #[must_use]
     pub fn async_client(&self) -> raft_client::AsyncClient {
-        raft_client::AsyncClient::from_setup(self.client_setup.clone())
+        raft_client::AsyncClient::managed(self.client_setup.clone())
     }
 
     /// The node with this id.

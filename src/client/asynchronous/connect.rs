@@ -13,7 +13,7 @@ use super::{AsyncClient, ClientInner, ClientMode, MakeRequest};
 use crate::session::managed::{self, SessionFreshness};
 use crate::session::reopen::{ReopenState, SessionDependency, is_orphaned_write};
 use crate::setup::load_setup;
-use crate::{ClientError, ClientRequest, IntoClientSetup, RejectionReason};
+use crate::{ClientError, ClientRequest, ClientSetup, IntoClientSetup, RejectionReason};
 
 /// How often a client pings, so that it learns of new members even while it is idle.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
@@ -32,13 +32,19 @@ impl AsyncClient {
     ///
     /// If an address is malformed, or the cluster serves no read within the timeout.
     pub async fn connect(nodes: impl IntoClientSetup) -> Result<AsyncClient, ClientError> {
-        let setup = nodes.into_client_setup()?;
-        let client = AsyncClient::spawn(setup, ClientMode::Managed, Handle::current());
+        let client = AsyncClient::managed(nodes.into_client_setup()?);
         let deadline = client.deadline();
         for request in ClientRequest::first_contact(client.options().consistency)? {
             client.execute_with_deadline(request, deadline).await?;
         }
         Ok(client)
+    }
+
+    /// Like [`AsyncClient::connect`], but connects only for the first request.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn managed(setup: ClientSetup) -> AsyncClient {
+        AsyncClient::spawn(setup, ClientMode::Managed, Handle::current())
     }
 
     /// Like [`AsyncClient::connect`], with the nodes, the `ClusterId` and the TLS settings of a

@@ -7,7 +7,7 @@ use raft_wire::ReplyBody;
 use crate::session::managed::{self, SessionFreshness};
 use crate::session::reopen::is_orphaned_write;
 use crate::setup::load_setup;
-use crate::{Client, ClientError, ClientRequest, IntoClientSetup, Sequencer};
+use crate::{Client, ClientError, ClientRequest, ClientSetup, IntoClientSetup, Sequencer};
 
 #[derive(Default, Debug)]
 pub(crate) struct ManagedSession {
@@ -29,14 +29,22 @@ impl Client {
     ///
     /// If an address is malformed, or the cluster serves no read within the timeout.
     pub fn connect(nodes: impl IntoClientSetup) -> Result<Client, ClientError> {
-        let mut client = Client::from_setup(nodes.into_client_setup()?);
-        client.managed_session = Some(ManagedSession::default());
-        client.dispatcher.follow_members();
+        let mut client = Client::managed(nodes.into_client_setup()?);
         client.with_shared_deadline(|client| {
             let requests = ClientRequest::first_contact(client.options().consistency)?;
             requests.into_iter().try_for_each(|request| client.execute(request).map(drop))
         })?;
         Ok(client)
+    }
+
+    /// Like [`Client::connect`], but connects only for the first request.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn managed(setup: ClientSetup) -> Client {
+        let mut client = Client::from_setup(setup);
+        client.managed_session = Some(ManagedSession::default());
+        client.dispatcher.follow_members();
+        client
     }
 
     /// Like [`Client::connect`], with the nodes, the `ClusterId` and the TLS settings of a raft.ini.
