@@ -93,6 +93,9 @@
 //! # }
 //! ```
 //!
+//! `embedded::Leadership` tells you when to act as the leader, and `embedded::TestCluster` runs a
+//! cluster in a test.
+//!
 //! # Features
 //!
 //! Set `default-features = false` to get only the blocking client, and add what you need:

@@ -74,20 +74,20 @@ impl Client {
         make_request: impl Fn(&mut Sequencer) -> Result<ClientRequest, ClientError>,
     ) -> Result<ReplyBody, ClientError> {
         let now = self.clock.now();
-        if !self.managed().freshness.is_usable(now) {
+        if !self.managed_mut().freshness.is_usable(now) {
             let session = self
                 .open_new_session(managed::random_name().as_bytes(), Some(managed::TIMEOUT))
                 .map_err(|error| managed::unsent_write_error(error, self.options().timeout))?;
-            self.managed().sequencer.set_session(session);
-            self.managed().freshness = SessionFreshness::opened_at(now);
+            self.managed_mut().sequencer.set_session(session);
+            self.managed_mut().freshness = SessionFreshness::opened_at(now);
         }
-        let request = make_request(&mut self.managed().sequencer)?;
+        let request = make_request(&mut self.managed_mut().sequencer)?;
         let result = self.execute_with_own_seq(request);
-        self.managed().freshness.record(now, &result);
+        self.managed_mut().freshness.record(now, &result);
         result
     }
 
-    const fn managed(&mut self) -> &mut ManagedSession {
+    const fn managed_mut(&mut self) -> &mut ManagedSession {
         self.managed_session.as_mut().expect("the client was made by `connect`")
     }
 }
