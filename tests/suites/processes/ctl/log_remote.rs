@@ -17,7 +17,7 @@ fn write_remote_config(cluster: &Cluster) {
     let data = cluster.directory().join("data").display().to_string();
     assert_contains(&cluster.config(), &[&data]);
     let text = cluster.config().replace(&data, "workstation");
-    fs::write(cluster.directory().join("remote.ini"), text).unwrap();
+    fs::write(cluster.directory().join("remote.ini"), text).expect("failed to write the file");
 }
 
 fn remote(cluster: &Cluster, line: &str) -> ProcessOutput {
@@ -32,7 +32,7 @@ fn address(cluster: &Cluster, id: u16) -> String {
 
 /// Stores a directory of node 1 in `workstation`.
 fn copy_to_workstation(from: &Cluster, to: &Cluster) {
-    fs::create_dir_all(to.directory().join("workstation")).unwrap();
+    fs::create_dir_all(to.directory().join("workstation")).expect("failed to create the directory");
     copy_directory(&from.data_directory(1), &to.directory().join("workstation/1"));
 }
 
