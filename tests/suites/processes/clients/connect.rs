@@ -19,8 +19,8 @@ pub(super) fn nodes(cluster: &Cluster) -> String {
 }
 
 fn read_number(client: &mut Client, key: &[u8]) -> u64 {
-    let value = client.get_one(key).unwrap().answer;
-    value.map_or(0, |value| String::from_utf8(value.value).unwrap().parse().unwrap())
+    let value = client.get_one(key).expect("failed to read").answer;
+    value.map_or(0, |value| String::from_utf8_lossy(&value.value).parse().expect("not a number"))
 }
 
 #[test]

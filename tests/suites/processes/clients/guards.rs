@@ -15,12 +15,12 @@ const FOREVER: Duration = Duration::from_secs(3600);
 
 async fn start() -> (Cluster, AsyncClient) {
     let cluster = Cluster::start_and_elect(&ClusterSpec::STABLE_LEADER);
-    let client = AsyncClient::connect(nodes(&cluster)).await.unwrap();
+    let client = AsyncClient::connect(nodes(&cluster)).await.expect("failed to connect");
     (cluster, client)
 }
 
 async fn wait_for_key_count(client: &AsyncClient, count: usize) {
-    while client.scan(&Scan::ALL).await.unwrap().answer.records.len() != count {}
+    while client.scan(&Scan::ALL).await.expect("failed to scan").answer.records.len() != count {}
 }
 
 #[tokio::test]
