@@ -51,7 +51,7 @@ pub enum BackupCommand {
 
 const BACKUP_HELP: &str = "\
 TARGET is a directory, or s3://BUCKET/PREFIX. S3 needs AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, \
-and AWS_REGION or AWS_ENDPOINT_URL in the environment, or else an AWS profile. \
+and AWS_REGION or AWS_ENDPOINT_URL in the environment, or the same in an AWS profile. \
 Only follow and base need the cluster.";
 
 const MINUTES_PER_MONTH: u32 = 31 * 24 * 60;

@@ -1,4 +1,4 @@
-//! Tests that the archiver gets new credentials from an AWS profile without a restart.
+//! Tests of AWS profiles: their endpoints, and new credentials without a restart.
 
 use std::fs;
 
@@ -24,6 +24,38 @@ fn accept_only(mock: &MockS3, token: &'static str) {
     mock.inject_faults(move |request| {
         (!has_token(request, token)).then_some(Fault::Reject(400, "ExpiredToken"))
     });
+}
+
+#[test]
+fn endpoint_of_the_profile_is_used_with_keys_from_the_environment() {
+    let cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
+    for settings in ["endpoint_url = URL", "services = s\n[services s]\ns3 =\n  endpoint_url = URL"]
+    {
+        let mock = MockS3::start();
+        let config = format!("[profile backup]\n{}\n", settings.replace("URL", &mock.url()));
+        fs::write(cluster.directory().join("config"), config).unwrap();
+        let archive = archive_with_profile(&mock)
+            .with_env("AWS_ACCESS_KEY_ID", "test")
+            .with_env("AWS_ENDPOINT_URL_S3", "");
+        let output = archive.run(&cluster, "ls");
+        assert_ne!(mock.request_count(Operation::List), 0, "{settings}: {}", output.combined());
+    }
+}
+
+#[test]
+fn failing_credential_process_is_reported_with_its_message() {
+    let cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
+    let mock = MockS3::start();
+    let command = r#"sh -c 'printf "log in \033[2Jfirst" >&2; exit 3'"#;
+    let config = format!(
+        "[profile backup]\nendpoint_url = {}\ncredential_process = {command}\n",
+        mock.url()
+    );
+    fs::write(cluster.directory().join("config"), config).unwrap();
+    let archive = archive_with_profile(&mock).with_env("AWS_ENDPOINT_URL_S3", "");
+    let output = archive.run(&cluster, "ls");
+    assert_contains(&output.stderr, &[r"has failed: exit status: 3: log in \u{1b}[2Jfirst"]);
+    output.expect_code(2);
 }
 
 #[test]

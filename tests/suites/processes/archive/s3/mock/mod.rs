@@ -80,7 +80,11 @@ impl MockS3 {
     }
 
     pub(crate) fn archive(&self) -> Archive {
-        Archive::in_bucket(&format!("{}://{}", self.scheme, self.address))
+        Archive::in_bucket(&self.url())
+    }
+
+    pub(super) fn url(&self) -> String {
+        format!("{}://{}", self.scheme, self.address)
     }
 
     /// Sets the function that chooses the fault for each request. It must not call the mock.

@@ -1,10 +1,11 @@
-//! Runs the `credential_process` of a profile. Errors quote neither the command nor its output,
-//! since both may contain secrets.
+//! Runs the `credential_process` of a profile. Errors quote its standard error, as botocore does,
+//! but neither the command nor its standard output, since both may contain secrets.
 
 use std::io::{self, Read};
 use std::os::unix::process::CommandExt;
-use std::process::{Command, Stdio};
-use std::sync::mpsc::channel;
+use std::process::{ChildStderr, Command, Stdio};
+use std::sync::mpsc::{Receiver, channel};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, SystemTime};
 
@@ -17,6 +18,12 @@ use super::settings::new_credentials;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_OUTPUT_BYTES: u64 = 1 << 20;
+
+/// How much of the end of standard error a message quotes.
+const MAX_MESSAGE_BYTES: usize = 1024;
+
+/// How long to wait for the end of standard error, which a background process may keep open.
+const MESSAGE_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -55,9 +62,11 @@ fn capture_output(command: &str, timeout: Duration) -> io::Result<String> {
         .args(args)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
-        .stderr(Stdio::null())
+        .stderr(Stdio::piped())
         .process_group(0)
-        .spawn()?;
+        .spawn()
+        .map_err(|error| io::Error::other(format!("its program can't be started: {error}")))?;
+    let stderr = StderrTail::start(child.stderr.take().expect("standard error is piped"))?;
     let group = Pid::from_child(&child);
     let stdout = child.stdout.take().expect("the output is piped");
     let (result_tx, result_rx) = channel();
@@ -69,14 +78,58 @@ fn capture_output(command: &str, timeout: Duration) -> io::Result<String> {
     let Ok((output, status)) = result_rx.recv_timeout(timeout) else {
         // This fails only if the processes have just exited.
         let _ = kill_process_group(group, Signal::KILL);
-        return Err(io::ErrorKind::TimedOut.into());
+        return Err(io::Error::new(io::ErrorKind::TimedOut, stderr.append_to("timed out")));
     };
     let status = status?;
-    if status.success() { output } else { Err(io::Error::other(status.to_string())) }
+    if status.success() {
+        output
+    } else {
+        Err(io::Error::other(stderr.append_to(&status.to_string())))
+    }
+}
+
+/// Keeps the end of a process's standard error, where programs state why they have failed.
+struct StderrTail {
+    bytes: Arc<Mutex<Vec<u8>>>,
+    /// Disconnects at the end of the stream.
+    end_rx: Receiver<()>,
+}
+
+impl StderrTail {
+    fn start(mut stderr: ChildStderr) -> io::Result<StderrTail> {
+        let (end_tx, end_rx) = channel();
+        let tail = StderrTail { bytes: Arc::default(), end_rx };
+        let bytes = Arc::clone(&tail.bytes);
+        thread::Builder::new().spawn(move || {
+            let mut buffer = [0; MAX_MESSAGE_BYTES];
+            while let Ok(count @ 1..) = stderr.read(&mut buffer) {
+                let mut bytes = bytes.lock().expect("no holder of the mutex panics");
+                bytes.extend(&buffer[..count]);
+                let excess = bytes.len().saturating_sub(MAX_MESSAGE_BYTES);
+                bytes.drain(..excess);
+            }
+            drop(end_tx);
+        })?;
+        Ok(tail)
+    }
+
+    /// Appends the text, if there is any, as one line.
+    fn append_to(self, failure: &str) -> String {
+        // After a timeout, the text so far is used.
+        let _ = self.end_rx.recv_timeout(MESSAGE_TIMEOUT);
+        let bytes = self.bytes.lock().expect("no holder of the mutex panics");
+        let text = String::from_utf8_lossy(&bytes);
+        let words: Vec<&str> = text.split_whitespace().collect();
+        if words.is_empty() {
+            failure.to_owned()
+        } else {
+            format!("{failure}: {}", words.join(" "))
+        }
+    }
 }
 
 /// Splits a command at unquoted spaces. As in the AWS CLI, no shell runs it; an image may have none.
-fn split_words(command: &str) -> Option<Vec<String>> {
+pub(super) fn split_words(command: &str) -> Option<Vec<String>> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
     let mut quote = None;
@@ -123,6 +176,16 @@ mod tests {
         let words = split_words(r#""/a b/c"  '' d\ e "\"\n" '$F\'"#).unwrap();
         assert_eq!(words, ["/a b/c", "", "d e", "\"\\n", "$F\\"]);
         assert_eq!(split_words("a 'b"), None);
+    }
+
+    #[test]
+    fn failure_quotes_the_end_of_standard_error() {
+        let error = run("sh -c 'echo hush; seq 100000 >&2; echo log in first >&2; exit 3'");
+        let error = error.unwrap_err();
+        assert!(error.starts_with("credential_process has failed: exit status: 3: "), "{error}");
+        assert!(error.ends_with(" 100000 log in first") && !error.contains("hush"), "{error}");
+        assert!(error.len() < 2 * MAX_MESSAGE_BYTES);
+        assert!(run("/no/such/program").unwrap_err().contains("program can't be started"));
     }
 
     #[test]

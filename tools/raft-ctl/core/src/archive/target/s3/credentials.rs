@@ -7,7 +7,7 @@ use std::time::{Duration, Instant, SystemTime};
 use rusty_s3::Credentials;
 
 use super::credential_process;
-use super::profile::Profile;
+use super::profile::{Profile, Section};
 use super::settings::{EnvLookup, new_credentials};
 use crate::error::CliError;
 
@@ -40,14 +40,15 @@ impl CredentialProvider {
                  keys or a credential_process",
             )
         };
-        let (profile, cached) = match static_keys(get_env) {
-            Some(credentials) => (None, CachedCredentials { credentials, renew_at: None }),
-            None => {
-                let profile = Profile::from_env(get_env);
-                let cached = load(&profile).map_err(usage_error)?;
-                (Some(profile), cached)
-            }
-        };
+        let (profile, cached) =
+            match static_keys(get_env, "the environment").map_err(usage_error)? {
+                Some(credentials) => (None, CachedCredentials { credentials, renew_at: None }),
+                None => {
+                    let profile = Profile::from_env(get_env);
+                    let cached = load(&profile).map_err(usage_error)?;
+                    (Some(profile), cached)
+                }
+            };
         Ok(CredentialProvider { profile, cached: cached.into(), last_renewal: Mutex::default() })
     }
 
@@ -97,23 +98,35 @@ impl CredentialProvider {
     }
 }
 
-fn static_keys(lookup: EnvLookup<'_>) -> Option<Credentials> {
-    let (key_id, secret) = lookup("AWS_ACCESS_KEY_ID").zip(lookup("AWS_SECRET_ACCESS_KEY"))?;
-    Some(new_credentials(key_id, secret, lookup("AWS_SESSION_TOKEN")))
+/// Fails if there is a key id without its secret.
+fn static_keys(lookup: EnvLookup<'_>, place: &str) -> Result<Option<Credentials>, String> {
+    let Some(key_id) = lookup("AWS_ACCESS_KEY_ID") else { return Ok(None) };
+    let secret = lookup("AWS_SECRET_ACCESS_KEY");
+    let secret =
+        secret.ok_or_else(|| format!("{place} has an access key id, but no secret key"))?;
+    Ok(Some(new_credentials(key_id, secret, lookup("AWS_SESSION_TOKEN"))))
 }
 
+/// Like botocore, tries the credentials file, the `credential_process`, and the config file.
 fn load(profile: &Profile) -> Result<CachedCredentials, String> {
-    let settings = profile.read()?;
-    let name = profile.name.escape_debug();
-    if settings.contains_key("role_arn") {
-        return Err(format!("the profile {name} has a role_arn, which isn't supported"));
+    let settings = profile.read();
+    let place = format!("the profile {}", profile.name.escape_debug());
+    if settings.get("role_arn").is_some() {
+        return Err(format!("{place} has a role_arn, which isn't supported"));
     }
-    if let Some(credentials) = static_keys(&|name| settings.get(&name.to_lowercase()).cloned()) {
-        let renew_at = Some(Instant::now() + RELOAD_INTERVAL);
-        return Ok(CachedCredentials { credentials, renew_at });
-    }
-    let command = settings.get("credential_process");
-    let command = command.ok_or_else(|| format!("the profile {name} is missing or has no keys"))?;
+    let keys_in =
+        |section: &Section| static_keys(&|name| section.get(&name.to_lowercase()).cloned(), &place);
+    let credentials = match (keys_in(&settings.credentials)?, settings.get("credential_process")) {
+        (Some(credentials), _) => credentials,
+        (None, Some(command)) => return load_from_process(&command),
+        (None, None) => keys_in(&settings.config)?.ok_or_else(|| {
+            settings.read_error.clone().unwrap_or(format!("{place} is missing or has no keys"))
+        })?,
+    };
+    Ok(CachedCredentials { credentials, renew_at: Some(Instant::now() + RELOAD_INTERVAL) })
+}
+
+fn load_from_process(command: &str) -> Result<CachedCredentials, String> {
     let (credentials, expires_at) = credential_process::run(command)?;
     // Renewing after half of the remaining time leaves the other half for failed attempts.
     let remaining =
@@ -121,4 +134,42 @@ fn load(profile: &Profile) -> Result<CachedCredentials, String> {
     let delay = remaining.map(|remaining| MIN_RELOAD_INTERVAL.max(remaining / 2));
     let renew_at = delay.and_then(|delay| Instant::now().checked_add(delay));
     Ok(CachedCredentials { credentials, renew_at })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    /// Returns the key id, or the error.
+    fn key_id(variables: &[(&str, &str)], credentials: &str, config: &str) -> String {
+        let home = tempfile::tempdir().unwrap();
+        fs::create_dir(home.path().join(".aws")).unwrap();
+        for (file, text) in [(".aws/credentials", credentials), (".aws/config", config)] {
+            fs::write(home.path().join(file), format!("[default]\n{text}")).unwrap();
+        }
+        let get_env = |name: &str| match variables.iter().find(|(other, _)| *other == name) {
+            Some((_, value)) => Some((*value).to_owned()),
+            None => (name == "HOME").then(|| home.path().display().to_string()),
+        };
+        match CredentialProvider::from_env(&get_env) {
+            Ok(provider) => provider.lock_cached().credentials.key().to_owned(),
+            Err(error) => error.summary(),
+        }
+    }
+
+    #[test]
+    fn keys_are_chosen_as_by_botocore() {
+        let keys = |id| format!("aws_access_key_id = {id}\naws_secret_access_key = s\n");
+        let json = r#"{"Version":1,"AccessKeyId":"process","SecretAccessKey":"s"}"#;
+        let config = format!("{}credential_process = echo '{json}'", keys("config"));
+        let variables = [("AWS_ACCESS_KEY_ID", "environment"), ("AWS_SECRET_ACCESS_KEY", "s")];
+        assert_eq!(key_id(&variables, &keys("file"), &config), "environment");
+        assert_eq!(key_id(&[], &keys("file"), &config), "file");
+        assert_eq!(key_id(&[], "", &config), "process");
+        assert_eq!(key_id(&[], "", &keys("config")), "config");
+        let error = key_id(&variables[..1], &keys("file"), "");
+        assert!(error.contains("the environment has an access key id, but no secret"), "{error}");
+    }
 }

@@ -23,6 +23,7 @@ use rusty_s3::Method;
 use self::client::S3Client;
 use self::credentials::CredentialProvider;
 use self::download::Download;
+use self::profile::Profile;
 use self::request::S3Request;
 use self::upload::ObjectUpload;
 use super::{ListedObject, ObjectStore, Upload};
@@ -39,13 +40,14 @@ impl S3Store {
     pub(super) fn new(bucket_and_prefix: &str) -> Result<S3Store, CliError> {
         let (bucket_name, prefix) =
             bucket_and_prefix.split_once('/').unwrap_or((bucket_and_prefix, ""));
-        let credentials = CredentialProvider::from_env(&settings::env_var);
-        let profile = credentials.as_ref().ok().and_then(|provider| provider.profile.as_ref());
-        let profile = profile.and_then(|profile| profile.read().ok()).unwrap_or_default();
-        let bucket = settings::resolve_bucket(bucket_name, &settings::env_var, &profile)?;
+        settings::check_bucket_name(bucket_name)?;
         let prefix = settings::normalize_prefix(prefix)?;
-        let trusted_certs = settings::load_trusted_certificates(&settings::env_var)?;
-        let client = S3Client::new(bucket, credentials?, verifier::tls_config(trusted_certs));
+        let credentials = CredentialProvider::from_env(&settings::env_var)?;
+        // The profile's other settings apply even if the keys come from the environment.
+        let profile = Profile::from_env(&settings::env_var).read();
+        let bucket = settings::resolve_bucket(bucket_name, &settings::env_var, &profile)?;
+        let trusted_certs = settings::load_trusted_certificates(&settings::env_var, &profile)?;
+        let client = S3Client::new(bucket, credentials, verifier::tls_config(trusted_certs));
         Ok(S3Store { client: Arc::new(client), prefix })
     }
 
