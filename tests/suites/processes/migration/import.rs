@@ -89,6 +89,9 @@ fn suggested_commands_convert_consul_and_etcd_exports() {
         r#"[{"Key":"app/db","Flags":0,"Value":"cG9zdGdyZXM6Ly94"},{"Key":"empty","Flags":0,"Value":null}]"#,
         &format!(r#"{{"header":{{"revision":3}},"kvs":{ETCD_EXPORT},"count":2}}"#),
         ETCD_EXPORT,
+        // Consul keys without flags.
+        r#"[{"key":"app/db","value":"cG9zdGdyZXM6Ly94"},{"key":"empty"}]"#,
+        "[\n{\"key\":\"empty\",\"value\":\"\"},\n{\"key\":\"app/db\",\"value\":\"cG9zdGdyZXM6Ly94\"}\n]",
     ] {
         std::fs::write(&file, export).expect("failed to write the file");
         for attempt in 0.. {

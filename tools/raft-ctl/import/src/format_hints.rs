@@ -21,6 +21,15 @@ const ETCD_KEY_HINT: &str = "an etcd key, in base64: convert these lines with \
 const ETCD_RESPONSE_HINT: &str = "an etcd response: convert it with \
     `jq -c '.kvs[] | {key: {b64: .key}, value: {b64: (.value // \"\")}}'`";
 
+/// Consul needs no `flags` to import a key, so such an export looks like any other array.
+pub(super) const ARRAY_HINT: &str = "a JSON array, but import takes one object per line. If its \
+    values are in base64, as in a Consul export, convert it with \
+    `jq -c '.[] | {key, value: {b64: (.value // \"\")}}'`; if they are plain text, with \
+    `jq -c '.[]'`";
+
+const REDIS_COMMANDS: &str = "a list of Redis commands, such as an append-only file: load it into \
+                              Redis, and use `--from redis://HOST:PORT`";
+
 /// A kind of binary file, which is recognized by its magic bytes.
 struct BinaryFormat {
     /// Where in the file the magic bytes are.
@@ -48,6 +57,14 @@ const BINARY_FORMATS: &[BinaryFormat] = &[
         magic: b"\xed\xda\x0c\xed",
         description: "an etcd database (bbolt): start etcd with it, and use `--from etcd://HOST:PORT`",
     },
+    // An append-only file begins with `SELECT`, or with a timestamp.
+    with_leading_magic(b"*2\r", REDIS_COMMANDS),
+    with_leading_magic(b"#TS:", REDIS_COMMANDS),
+    with_leading_magic(
+        b"file appendonly",
+        "the manifest of an append-only file: start Redis with it, and use \
+         `--from redis://HOST:PORT`",
+    ),
     with_leading_magic(b"SQLite format 3\0", "an SQLite database, not JSON lines"),
     with_leading_magic(
         b"\x1f\x8b",

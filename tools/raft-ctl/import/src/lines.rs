@@ -7,7 +7,7 @@ use raft_ctl_core::encoding::{BYTE_ORDER_MARK, Utf8Reader};
 use raft_ctl_core::input;
 use raft_ctl_core::output::OwnedBlob;
 use raft_state::kv::MAX_COMMAND_BYTES;
-use serde::de::{Deserialize, Deserializer, Error as _};
+use serde::de::{Deserialize, Deserializer, Error as _, IgnoredAny};
 
 use super::collection::{self, CollectionTracker};
 use super::format_hints;
@@ -170,6 +170,8 @@ impl<R: BufRead> LineReader<R> {
                 return Ok(Some(Err(LineError { number: self.line_number, reason })));
             }
             if !text.is_empty() {
+                // The last element of an array may look like a valid line, but be in base64.
+                self.is_eof |= text.starts_with(b"[") && opens_array(text);
                 return Ok(Some(parse_line(text, self.line_number)));
             }
         }
@@ -201,12 +203,17 @@ impl<R: BufRead> LineReader<R> {
     }
 }
 
+/// Whether the line is the beginning of a JSON array that later lines continue.
+fn opens_array(text: &[u8]) -> bool {
+    serde_json::from_slice::<IgnoredAny>(text).is_err_and(|error| error.is_eof())
+}
+
 fn parse_line(text: &[u8], number: u64) -> Result<ImportLine, LineError> {
     let line_error = |reason| LineError { number, reason };
     // serde would also accept an array in place of an object.
     if !text.starts_with(b"{") {
         let message = if text.starts_with(b"[") {
-            "a JSON array, but import takes one object per line: convert it with `jq -c '.[]'`"
+            format_hints::ARRAY_HINT
         } else {
             "expected an object such as {\"key\":\"user:1\",\"value\":\"ann\"}"
         };
@@ -279,6 +286,14 @@ mod tests {
         ImportLine { number, key_start_line: number, record, lease_id: None }
     }
 
+    /// Asserts that reading ends after one invalid line.
+    fn read_only_error(text: &[u8]) -> LineError {
+        let mut reader = LineReader::new(text);
+        let error = reader.next_line().unwrap().unwrap().unwrap_err();
+        assert_eq!(reader.next_line().unwrap(), None);
+        error
+    }
+
     fn read_all(text: &[u8]) -> Vec<Result<ImportLine, LineError>> {
         // Use a small buffer, so that lines span several reads.
         let mut reader = LineReader::new(io::BufReader::with_capacity(7, text));
@@ -326,6 +341,29 @@ mod tests {
             assert!(error.reason.contains(reason), "{invalid_line}: {}", error.reason);
             assert!(!error.reason.contains("line 1"), "{}", error.reason);
             assert_eq!(lines[1].as_ref().unwrap().record.key, b"b");
+        }
+    }
+
+    #[test]
+    fn no_element_of_an_array_is_imported_as_a_line() {
+        let element = r#"{"key":"port","value":"ODA4MA=="}"#;
+        for text in [
+            format!("[{element}]"),
+            format!("[\n{element}\n]"),
+            format!("\n[{element},\n{element}\n]"),
+        ] {
+            let error = read_only_error(text.as_bytes());
+            assert!(error.reason.contains("in base64, as in a Consul export"), "{}", error.reason);
+        }
+    }
+
+    #[test]
+    fn parts_of_an_append_only_file_are_named() {
+        for text in
+            ["*2\r\n$6\r\nSELECT\r\n", "#TS:1\r\n*2\r\n", "file appendonly.aof.1.base.rdb seq 1"]
+        {
+            let error = read_only_error(text.as_bytes());
+            assert!(error.reason.contains("append-only file"), "{}", error.reason);
         }
     }
 

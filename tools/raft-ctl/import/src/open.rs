@@ -24,6 +24,11 @@ const MAGIC_LEN: u64 = 7;
 
 const PREFIX_USAGE_MESSAGE: &str = "--prefix is for etcd and Consul";
 
+const SCHEME_HINT: &str = "a server needs a scheme: redis://HOST:PORT or etcd://HOST:PORT";
+
+const DIRECTORY_HINT: &str = "to import the directory of Redis or etcd, start that server on it, \
+                              and use --from redis://HOST:PORT or etcd://HOST:PORT";
+
 pub enum ImportInput {
     /// JSON lines that are imported as they arrive. `file_bytes` is `None` for a pipe.
     Lines { reader: Box<dyn BufRead>, file_bytes: Option<u64> },
@@ -78,8 +83,14 @@ fn open_file(args: &ImportArgs, context: &Context) -> Result<ImportInput, CliErr
     let read_error = |error| CliError::file_io(Path::new(name_in_errors), "read", &error);
 
     let result = if is_stdin { stdin_as_file() } else { File::open(path) };
-    let mut file = result.map_err(read_error)?;
+    let mut file = result.map_err(|error| {
+        let is_address = error.kind() == io::ErrorKind::NotFound && name.contains(':');
+        if is_address { read_error(error).hint(SCHEME_HINT) } else { read_error(error) }
+    })?;
     let metadata = file.metadata().map_err(read_error)?;
+    if metadata.is_dir() {
+        return Err(read_error(io::ErrorKind::IsADirectory.into()).hint(DIRECTORY_HINT));
+    }
     let is_rereadable = metadata.is_file() && !is_stdin;
     let (format, head) = detect_format(&mut file).map_err(read_error)?;
     check_options(args, format)?;
@@ -108,7 +119,7 @@ fn open_file(args: &ImportArgs, context: &Context) -> Result<ImportInput, CliErr
             Box::new(JsonLinesSource::new(RereadableFile { file, name }, context))
         }
         InputFormat::Export => Box::new(ExportSource::new(RereadableFile { file, name }, args)),
-        InputFormat::RedisDump => redis::open_file(file, name)?,
+        InputFormat::RedisDump => redis::open_file(file, path, name)?,
     }))
 }
 

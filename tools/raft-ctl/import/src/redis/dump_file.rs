@@ -87,6 +87,11 @@ impl DumpFile {
         self.reader.stream_database
     }
 
+    /// Whether the dump says that it is the base of an append-only file.
+    pub(super) fn is_aof_base(&self) -> bool {
+        self.reader.is_aof_base
+    }
+
     /// Makes one pass over the file, from its beginning.
     pub(super) fn read(&mut self, sink: &mut ItemSink<'_>) -> Result<(), CliError> {
         self.reader.rewind()?;

@@ -8,6 +8,7 @@
 //! `follow.rs` parses its commands, `translate.rs` adapts them to the cluster, and `runner.rs`
 //! executes them there.
 
+mod aof;
 mod connection;
 mod databases;
 mod dump_file;
@@ -27,6 +28,7 @@ mod translate;
 
 use std::fs::File;
 use std::io;
+use std::path::Path;
 
 use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
@@ -58,7 +60,7 @@ struct RedisSource {
     name: String,
     file: DumpFile,
     databases: DatabaseFilter,
-    /// Warnings about the server, emitted at the start of each pass over the snapshot.
+    /// Warnings about the source, emitted at the start of each pass over the snapshot.
     warnings: Vec<String>,
     /// `None` for a file.
     server: Option<RedisServer>,
@@ -66,17 +68,15 @@ struct RedisSource {
     feed: Option<ReplicationFeed>,
 }
 
-pub(super) fn open_file(file: File, name: String) -> Result<Box<dyn ImportSource>, CliError> {
+pub(super) fn open_file(
+    file: File,
+    path: &Path,
+    name: String,
+) -> Result<Box<dyn ImportSource>, CliError> {
     let databases = DatabaseFilter::All;
     let file = DumpFile::open(file, databases, ImportMode::Snapshot)?;
-    Ok(Box::new(RedisSource {
-        name,
-        file,
-        databases,
-        warnings: Vec::new(),
-        server: None,
-        feed: None,
-    }))
+    let warnings = Vec::from_iter(aof::missing_writes_warning(path, file.is_aof_base()));
+    Ok(Box::new(RedisSource { name, file, databases, warnings, server: None, feed: None }))
 }
 
 /// Connects to a server, and fetches its snapshot.
@@ -99,8 +99,16 @@ impl RedisSource {
         mode: ImportMode,
     ) -> Result<RedisSource, CliError> {
         let to_cli_error = |error: io::Error| server.to_cli_error(&error);
-        let mut connection = server.connect().map_err(to_cli_error)?;
-        let info = connection.info("default").map_err(to_cli_error)?;
+        let first_contact_error = |error: io::Error| {
+            let hint = "check that Redis listens at this port, and whether it needs rediss://";
+            if is_error_reply(&error) {
+                to_cli_error(error)
+            } else {
+                to_cli_error(error).hint(hint)
+            }
+        };
+        let mut connection = server.connect().map_err(first_contact_error)?;
+        let info = connection.info("default").map_err(first_contact_error)?;
         preflight::check_role(&info, &server)?;
         let mut warnings =
             preflight::collect_warnings(&info, &mut connection).map_err(to_cli_error)?;

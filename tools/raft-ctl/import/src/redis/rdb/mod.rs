@@ -1,7 +1,7 @@
 //! A streaming parser for RDB files, the dump format of Redis and Valkey.
 //!
 //! ```text
-//! file    = header, records, OPCODE_EOF, checksum
+//! file    = header, records, OPCODE_EOF, checksum (since version 5)
 //! header  = "REDIS" and four digits, or "VALKEY" and three
 //! record  = an opcode and its data, or: value type, key, value
 //! ```
@@ -58,6 +58,10 @@ pub(super) const OPCODE_EOF: u8 = 255;
 
 const HEADER_BYTES: u64 = 9;
 
+/// The formats before version 5, which end without a checksum.
+const HEADERS_WITHOUT_CHECKSUM: [&[u8]; 4] =
+    [b"REDIS0001", b"REDIS0002", b"REDIS0003", b"REDIS0004"];
+
 /// The maximum width, in columns, of a name from the dump in a message.
 const MAX_NAME_WIDTH: usize = 60;
 
@@ -68,6 +72,10 @@ type ElementCallback<'a> = &'a mut dyn FnMut(MapKind, Element) -> Result<()>;
 pub(super) struct RdbReader<R> {
     input: RdbInput<R>,
     dialect: RdbDialect,
+    /// The number of bytes after `OPCODE_EOF`.
+    checksum_bytes: u64,
+    /// Whether the dump is the base of an append-only file, whose other parts have later writes.
+    pub(super) is_aof_base: bool,
     /// The database of the next key.
     database: u64,
     /// The database that is selected when the replication stream begins after this dump. It matters
@@ -115,15 +123,28 @@ impl<R: Read + Seek> RdbReader<R> {
         if !is_dump(&header) {
             return Err(input.corruption_error("it has no header"));
         }
-        let is_intact = input.verify_checksum()?;
-        if !is_intact {
-            let message = "the checksum of the Redis dump is wrong: it is truncated or damaged";
-            let hint = "an append-only file can't be imported; `redis-cli --rdb FILE` makes a dump";
+        // Corruption in these fields is reported later.
+        let aof_marker = read_aof_marker(&mut input).unwrap_or(None);
+        let has_checksum = !HEADERS_WITHOUT_CHECKSUM.contains(&&header[..]);
+        if has_checksum && !input.verify_checksum()? {
+            let message = if aof_marker == Some(AofMarker::Preamble) {
+                "this is an append-only file of Redis, whose commands can't be imported"
+            } else {
+                "the checksum of the Redis dump is wrong: it is truncated or damaged"
+            };
+            let hint = "`redis-cli --rdb FILE` makes a dump of a running server";
             return Err(CliError::new(ErrorCode::BadInput, message).hint(hint));
         }
         let dialect =
             if header.starts_with(b"VALKEY") { RdbDialect::Valkey } else { RdbDialect::Redis };
-        let mut reader = RdbReader { input, dialect, database: 0, stream_database: 0 };
+        let mut reader = RdbReader {
+            input,
+            dialect,
+            checksum_bytes: if has_checksum { CHECKSUM_BYTES } else { 0 },
+            is_aof_base: aof_marker == Some(AofMarker::Base),
+            database: 0,
+            stream_database: 0,
+        };
         reader.rewind()?;
         Ok(reader)
     }
@@ -153,8 +174,11 @@ impl<R: Read + Seek> RdbReader<R> {
         let mut expires_at_ms = None;
         loop {
             match input.read_byte()? {
-                OPCODE_EOF if input.remaining_bytes() == CHECKSUM_BYTES => {
+                OPCODE_EOF if input.remaining_bytes() == self.checksum_bytes => {
                     return Ok(RdbRecord::Eof);
+                }
+                OPCODE_EOF if self.checksum_bytes == 0 => {
+                    return Err(input.corruption_error("data follows its end"));
                 }
                 OPCODE_EOF => {
                     return Err(input.corruption_error("it doesn't end with its checksum"));
@@ -214,6 +238,28 @@ impl<R: Read + Seek> RdbReader<R> {
             None => Ok(value),
         }
     }
+}
+
+/// How a dump says that it belongs to an append-only file (AOF).
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum AofMarker {
+    /// Before Redis 7, later writes follow in the same file.
+    Preamble,
+    /// Since Redis 7, they are in other files.
+    Base,
+}
+
+/// Searches the auxiliary fields that follow the header.
+fn read_aof_marker<R: Read + Seek>(input: &mut RdbInput<R>) -> Result<Option<AofMarker>> {
+    while input.read_byte()? == OPCODE_AUX {
+        let name = input.read_string()?;
+        match (&name[..], &input.read_string()?[..]) {
+            (b"aof-preamble", b"1") => return Ok(Some(AofMarker::Preamble)),
+            (b"aof-base", b"1") => return Ok(Some(AofMarker::Base)),
+            _ => {}
+        }
+    }
+    Ok(None)
 }
 
 /// Builds the error for an unknown value type. It is fatal, because values have no length prefix

@@ -1,7 +1,8 @@
-//! The three encodings with which Redis packs a small collection into one string.
+//! The four encodings with which Redis packs a small collection into one string.
 //!
 //! ```text
 //! intset    bytes per integer (4), count (4), integers
+//! zipmap    count (1), items, 0xff
 //! ziplist   total bytes (4), offset of the last item (4), count (2), items, 0xff
 //! listpack  total bytes (4), count (2), items, 0xff
 //! ```
@@ -12,7 +13,7 @@
 
 use bytes::{Buf, Bytes};
 
-/// The last byte of a ziplist or listpack.
+/// The last byte of a zipmap, ziplist or listpack.
 const END_MARKER: u8 = 0xff;
 
 const ZIPLIST_HEADER_BYTES: usize = 10;
@@ -22,6 +23,8 @@ const LISTPACK_HEADER_BYTES: usize = 6;
 pub(super) enum PackedEncoding {
     /// A set of integers.
     Intset,
+    /// A small hash before Redis 2.6.
+    Zipmap,
     /// Any small collection before Redis 7.
     Ziplist,
     /// The successor of the ziplist.
@@ -35,6 +38,8 @@ pub(super) struct PackedReader {
     rest: Bytes,
     /// The size of each integer, if this is an intset.
     integer_bytes: usize,
+    /// Whether the next item is a field's value, if this is a zipmap.
+    is_at_value: bool,
     /// Whether an item was missing or malformed. No more items are read after that.
     is_corrupt: bool,
 }
@@ -47,10 +52,13 @@ impl PackedReader {
             // corrupt.
             _ if string.is_empty() => (string, 0),
             PackedEncoding::Intset => parse_intset_header(string)?,
+            PackedEncoding::Zipmap => {
+                (string.slice_ref(string.get(1..)?.strip_suffix(&[END_MARKER])?), 0)
+            }
             PackedEncoding::Ziplist => (list_body(&string, ZIPLIST_HEADER_BYTES)?, 0),
             PackedEncoding::Listpack => (list_body(&string, LISTPACK_HEADER_BYTES)?, 0),
         };
-        Some(PackedReader { encoding, rest, integer_bytes, is_corrupt: false })
+        Some(PackedReader { encoding, rest, integer_bytes, is_at_value: false, is_corrupt: false })
     }
 
     /// Whether all items were read successfully.
@@ -63,9 +71,11 @@ impl PackedReader {
         let item = match self.encoding {
             _ if self.is_corrupt || self.rest.is_empty() => None,
             PackedEncoding::Intset => take_integer(&mut self.rest, self.integer_bytes),
+            PackedEncoding::Zipmap => take_zipmap_item(&mut self.rest, self.is_at_value),
             PackedEncoding::Ziplist => take_ziplist_item(&mut self.rest),
             PackedEncoding::Listpack => take_listpack_item(&mut self.rest),
         };
+        self.is_at_value = !self.is_at_value;
         self.is_corrupt |= item.is_none();
         item
     }
@@ -117,6 +127,23 @@ fn sign_extend(bits: u64, bit_count: usize) -> i64 {
 
 pub(super) fn to_decimal(number: impl ToString) -> Bytes {
     number.to_string().into()
+}
+
+/// A zipmap item consists of a length and the data. A value has unused bytes after its data, and
+/// their count before it.
+fn take_zipmap_item(rest: &mut Bytes, is_value: bool) -> Option<Bytes> {
+    /// The length doesn't fit into this byte, and follows in four more.
+    const BIG_LEN: u8 = 0xfe;
+
+    let length = match rest.try_get_u8().ok()? {
+        END_MARKER => return None,
+        BIG_LEN => rest.try_get_u32_le().ok()? as usize,
+        length => length.into(),
+    };
+    let unused_bytes = if is_value { rest.try_get_u8().ok()? } else { 0 };
+    let item = take_bytes(rest, length)?;
+    take_bytes(rest, unused_bytes.into())?;
+    Some(item)
 }
 
 /// A ziplist item consists of the length of the previous item, a tag, and the data. The tags are:

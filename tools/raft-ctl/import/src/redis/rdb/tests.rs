@@ -138,6 +138,31 @@ fn oversized_aux_field_does_not_affect_next_key() {
 }
 
 #[test]
+fn formats_before_version_5_have_no_checksum() {
+    // The value "hi" has an unused byte, and the second value a length of five bytes.
+    let zipmap =
+        [&b"\x02\x01a\x02\x01hi?\x01b\xfe\x2c\x01\0\0\0"[..], &[b'x'; 300], b"\xff"].concat();
+    let hash = [&b"\x09\x01h"[..], &encode_number(zipmap.len() as u64), &zipmap].concat();
+    for header in HEADERS_WITHOUT_CHECKSUM {
+        let dump = [header, b"\xfe\0", b"\0\x01k\x01v", &hash, &[OPCODE_EOF]].concat();
+        let expected = [format!("0/h: a hi, b {}", "x".repeat(300)), "0/k: v".to_owned()];
+        assert_eq!(describe_keys(&dump).unwrap(), expected);
+        assert!((0..dump.len()).all(|length| describe_keys(&dump[..length]).is_err()));
+        assert!(describe_keys(&with_zero_checksum(&dump)).is_err());
+        assert_eq!(describe_keys(&[header, &[OPCODE_EOF]].concat()), Ok(Vec::new()));
+    }
+    assert!(describe_keys(b"REDIS0005\0\x01k\x01v\xff").is_err());
+}
+
+#[test]
+fn append_only_file_with_a_preamble_is_not_called_damaged() {
+    let preamble = with_zero_checksum(b"REDIS0009\xfa\x0caof-preamble\xc0\x01\0\x01k\x01v\xff");
+    assert_eq!(describe_keys(&preamble).unwrap(), ["0/k: v"]);
+    let error = describe_keys(&[&preamble[..], b"*2\r\n$3\r\nDEL\r\n$1\r\nk\r\n"].concat());
+    assert!(error.unwrap_err().message().contains("append-only file"));
+}
+
+#[test]
 fn truncation_and_bit_flips_are_detected() {
     let dump = DUMPS[1];
     for offset in 0..dump.len() {

@@ -2,8 +2,8 @@
 //!
 //! Collections aren't held in memory: each *element* is passed to a callback as it is read. An
 //! element is a list of byte strings: a single member for a list or set, a field and its value for
-//! a hash, or a member and its score for a sorted set. A *packed* string is an intset, a ziplist or
-//! a listpack.
+//! a hash, or a member and its score for a sorted set. A *packed* string is an intset, a zipmap, a
+//! ziplist or a listpack.
 
 use std::io::{Read, Seek};
 
@@ -13,7 +13,7 @@ use raft_commands::redis::format_double;
 use raft_state::kv::MapKind::{self, Hash, List, Set, SortedSet};
 
 use super::input::{RdbInput, Result};
-use super::packed::PackedEncoding::{self, Intset, Listpack, Ziplist};
+use super::packed::PackedEncoding::{self, Intset, Listpack, Ziplist, Zipmap};
 use super::packed::PackedReader;
 use super::stream::StreamVersion;
 use super::{ElementCallback, RdbValue};
@@ -31,6 +31,7 @@ const HASH: u8 = 4;
 const ZSET_2: u8 = 5;
 
 // One packed string with all elements.
+const HASH_ZIPMAP: u8 = 9;
 const LIST_ZIPLIST: u8 = 10;
 const SET_INTSET: u8 = 11;
 const ZSET_ZIPLIST: u8 = 12;
@@ -87,6 +88,7 @@ impl<R: Read + Seek> RdbInput<R> {
             ZSET => self.read_pairs(SortedSet, Self::read_text_score, on_element)?,
             ZSET_2 => self.read_pairs(SortedSet, Self::read_binary_score, on_element)?,
 
+            HASH_ZIPMAP => self.read_packed(Zipmap, Hash, on_element)?,
             LIST_ZIPLIST => self.read_packed(Ziplist, List, on_element)?,
             SET_INTSET => self.read_packed(Intset, Set, on_element)?,
             ZSET_ZIPLIST => self.read_packed(Ziplist, SortedSet, on_element)?,
