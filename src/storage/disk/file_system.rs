@@ -11,6 +11,10 @@ const COPY_ON_WRITE_REASON: &str = "it may copy preallocated blocks on write, so
 const NETWORK_REASON: &str =
     "a network file system can't promise that synced data is on the disk. Use a local disk";
 const IN_MEMORY_REASON: &str = "it keeps files in memory, and a restart of the host loses them";
+const OVERLAY_REASON: &str = "it is usually a container's writable layer, which is deleted with \
+                              the container. Mount a volume there";
+const FUSE_REASON: &str =
+    "the program behind it may report a sync before the data is on a disk. Use ext4 or XFS";
 
 /// A type of file system, by its magic number in `statfs(2)`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -54,6 +58,9 @@ impl FileSystemType {
             FileSystemType(0x0102_1997) => ("9P", NETWORK_REASON),
             FileSystemType(0x8584_58f6) => ("ramfs", IN_MEMORY_REASON),
             FileSystemType(0x0102_1994) => ("tmpfs", IN_MEMORY_REASON),
+            FileSystemType::OVERLAY => ("overlayfs", OVERLAY_REASON),
+            // Also virtiofs, with which virtual machines share folders.
+            FileSystemType(0x6573_5546) => ("FUSE", FUSE_REASON),
             _ => return None,
         };
         Some(format!("{name} isn't supported: {reason}"))

@@ -230,7 +230,13 @@ mod tests {
                 &histograms,
             )
         };
-        for (fs_magic, name) in [(0x9123_683e, "btrfs"), (0x2fc1_2fc1, "ZFS"), (0x6969, "NFS")] {
+        for (fs_magic, name) in [
+            (0x9123_683e, "btrfs"),
+            (0x2fc1_2fc1, "ZFS"),
+            (0x6969, "NFS"),
+            (0x794c_7630, "overlayfs"),
+            (0x6573_5546, "FUSE"),
+        ] {
             let report = report_for(fs_magic);
             assert!(!report.fit && report.reasons[0].starts_with(name), "{:?}", report.reasons);
         }
