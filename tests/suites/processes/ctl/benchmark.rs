@@ -221,3 +221,28 @@ fn bench_clean_deletes_only_benchmark_keys() {
     );
     assert_eq!(cluster.client().scan().into_keys().collect::<Vec<_>>(), user_keys);
 }
+
+#[test]
+fn bench_names_the_connection_limit_instead_of_a_latency() {
+    let cluster = Cluster::start_with(&ClusterSpec::SINGLE_NODE, "[Client]\nMaxConnections = 20");
+    cluster.wait_for_leader();
+    // The node rejects the requests of a few surplus clients, and the handshakes of the others.
+    for args in ["put --clients 64", "put --clients 24 --session", "get --clients 24 --rate 500"] {
+        let line =
+            format!("bench {args} --depth 1 --keys 10 --seconds 1h --timeout 1h --no-limits");
+        let output = cluster.try_ctl(&line);
+        assert_contains(&output.stderr, &["no room for", "limit of 20 clients", "MaxConnections"]);
+        assert_eq!(output.expect_code(4), "");
+    }
+    assert_eq!(run_bench(&cluster, "put --requests 100")["ops"], 100);
+}
+
+#[test]
+fn bench_measures_the_disk_only_where_the_data_is() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let report = || parse_report(&cluster.ctl("bench put --requests 5 --clients 1 --json"));
+    assert!(report()["shares"].is_object());
+    cluster.replace_in_config("DataDirectory = ", "DataDirectory = elsewhere");
+    let report = report();
+    assert!(report["shares"].is_null() && report["limits"]["disk"].is_null(), "{report}");
+}

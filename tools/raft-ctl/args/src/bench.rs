@@ -123,7 +123,7 @@ pub struct BenchArgs {
     /// Plot the latencies to this SVG file
     #[arg(long, value_name = "FILE")]
     pub plot: Option<PathBuf>,
-    /// Measure the disk that holds this directory (default: DataDirectory)
+    /// Measure the disk that holds this directory (default: DataDirectory, if all nodes run here)
     #[arg(long, value_name = "DIR")]
     pub disk: Option<PathBuf>,
     /// Don't measure the disk and loopback limits of this host

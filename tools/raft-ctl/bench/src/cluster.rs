@@ -1,8 +1,10 @@
 //! Discovers the nodes and settings of the cluster under test.
 
 use std::collections::BTreeMap;
+use std::net::UdpSocket;
+use std::time::Instant;
 
-use raft_client::{Client, ClientAuth, Endpoint, Options, query_each_node, survey_with};
+use raft_client::{Client, ClientAuth, Endpoint, Options, query_each_node, resolve, survey_with};
 use raft_ctl_core::context::Context;
 use raft_ctl_core::diagnose;
 use raft_ctl_core::error::CliError;
@@ -114,6 +116,18 @@ impl TargetCluster {
         usable.map(|node| node.endpoint.clone()).collect()
     }
 
+    /// Whether all nodes run on this host. A tunnel makes a remote node's endpoint look local, so
+    /// the address that the node advertises counts too.
+    pub(super) fn is_on_this_host(&self) -> bool {
+        let mut endpoints = Vec::new();
+        for node in &self.observer.view().nodes {
+            endpoints.push(node.endpoint.clone());
+            let advertised = node.status.as_ref().map(|status| Endpoint::parse(&status.address));
+            endpoints.extend(advertised.and_then(Result::ok));
+        }
+        endpoints.iter().all(is_local)
+    }
+
     /// Queries the leader's last index and its number of log writes.
     pub(super) fn log_write_stats(&self, context: &Context) -> Option<LogWriteStats> {
         let (term, leader) = self.observer.view().leader_endpoint()?;
@@ -124,6 +138,12 @@ impl TargetCluster {
             write_count: status.writes,
         })
     }
+}
+
+/// Whether the endpoint's address is one of this host's, that is, whether it can be bound here.
+fn is_local(endpoint: &Endpoint) -> bool {
+    let addresses = resolve(&endpoint.address, Instant::now() + STATUS_TIMEOUT).unwrap_or_default();
+    addresses.iter().any(|address| UdpSocket::bind((address.ip(), 0)).is_ok())
 }
 
 /// Reads a key, and returns the log time (the replicated clock of the cluster) of the response.

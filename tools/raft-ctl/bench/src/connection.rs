@@ -13,7 +13,7 @@ use mio::{Interest, Registry, Token};
 use raft_client::rules::{self, ConnectionLostError, HandshakeOptions};
 use raft_client::{ConnectionError, ReplyReader, WriteLimit};
 use raft_model::NodeId;
-use raft_wire::ReplyBody;
+use raft_wire::{HelloRejection, RejectionCode, ReplyBody};
 
 use super::plan::{BenchPlan, DataGenerator};
 use super::request::BenchRequest;
@@ -44,6 +44,10 @@ pub(super) struct BenchConnection {
     is_opening_session: bool,
     /// The node at the other end.
     pub(super) node: Option<NodeId>,
+    /// How often the connection has failed since a request on it last succeeded.
+    pub(super) failure_count: u32,
+    /// The latest rejection for lack of capacity during those failures.
+    pub(super) last_rejection: Option<String>,
 }
 
 impl BenchConnection {
@@ -65,6 +69,8 @@ impl BenchConnection {
             session,
             is_opening_session: false,
             node: None,
+            failure_count: 0,
+            last_rejection: None,
         }
     }
 
@@ -222,9 +228,11 @@ impl BenchConnection {
         reader: &mut ReplyReader,
     ) -> Result<Option<(Option<BenchRequest>, ReplyBody)>, ConnectionError> {
         const DISCONNECTED: ConnectionError = ConnectionError::Lost(ConnectionLostError::Cut);
-        let Some(reply) = reader.read(self.inner.as_mut().ok_or(DISCONNECTED)?)? else {
-            return Ok(None);
-        };
+        let result = reader.read(self.inner.as_mut().ok_or(DISCONNECTED)?);
+        if self.failure_count > 0 {
+            self.record_rejection(result.as_ref().map(|reply| Some(&reply.as_ref()?.body)));
+        }
+        let Some(reply) = result? else { return Ok(None) };
         if reply.id == OPEN_SESSION_ID {
             self.is_opening_session = false;
             return Ok(Some((None, reply.body)));
@@ -237,5 +245,19 @@ impl BenchConnection {
             self.write_limit.on_finished();
         }
         Ok(Some((Some(request), reply.body)))
+    }
+
+    /// A node at its connection limit rejects either the handshake or the first request.
+    fn record_rejection(&mut self, received: Result<Option<&ReplyBody>, &ConnectionError>) {
+        match received {
+            Ok(Some(ReplyBody::Refused { code: RejectionCode::Busy, text, .. }))
+            | Err(ConnectionError::Refused { code: HelloRejection::TOO_MANY, text }) => {
+                self.last_rejection = Some(text.clone());
+            }
+            Ok(Some(ReplyBody::Done { .. } | ReplyBody::Answer { .. })) => {
+                (self.failure_count, self.last_rejection) = (0, None);
+            }
+            _ => {}
+        }
     }
 }

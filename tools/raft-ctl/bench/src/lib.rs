@@ -35,7 +35,7 @@ mod watchers;
 mod worker;
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use cluster::TargetCluster;
 use interrupt::InterruptHandler;
@@ -48,9 +48,13 @@ use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
 use raft_ctl_core::output::{self, Output};
 use raft_ctl_core::progress::Progress;
+use raft_wire::StorageKind;
 use report::{BenchReport, HostLimits};
 use runner::{BenchRunner, Measurement};
 use search::RateSearch;
+
+const REMOTE_NODES_NOTE: &str = "note: not all nodes run on this host, so the result isn't \
+                                 compared with its disk; `raft-ctl check disk` measures a node's";
 
 pub fn run(args: &BenchArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     if args.operation == Workload::Clean {
@@ -61,10 +65,14 @@ pub fn run(args: &BenchArgs, context: &Context, out: &mut Output) -> Result<Exit
             "bench has no --dry-run, since it can't measure without writing",
         ));
     }
+    if [&args.histogram, &args.plot].into_iter().flatten().any(|path| path == Path::new("-")) {
+        return Err(CliError::usage("--histogram and --plot need a file, not -")
+            .hint("standard output has the report; /dev/stdout adds the file to it"));
+    }
     let plan = BenchPlan::new(args, context.consistency(), context.timeout())?;
     let cluster = TargetCluster::discover(&plan, context)?;
     let context = &cluster.context_with_all_members(context);
-    let limits = measure_limits(args, context)?;
+    let limits = measure_limits(args, &cluster, context)?;
     let interrupt = InterruptHandler::install()?;
     let mut runner = BenchRunner {
         cluster: &cluster,
@@ -158,20 +166,40 @@ fn verify_writes(
     result.map_err(|error| diagnose::to_cli_error(&error, context))
 }
 
-/// Measures the disk and loopback limits of this host.
-fn measure_limits(args: &BenchArgs, context: &Context) -> Result<HostLimits, CliError> {
+/// Measures the disk and loopback limits of this host. They say nothing about nodes on other hosts,
+/// so for those, only a disk that the user has named is measured.
+fn measure_limits(
+    args: &BenchArgs,
+    cluster: &TargetCluster,
+    context: &Context,
+) -> Result<HostLimits, CliError> {
     if args.no_limits {
         return Ok(HostLimits::default());
     }
-    let data_dir = context.config.as_ref().map(|config| config.cluster.data_directory.clone());
-    let disk = match (&args.disk, data_dir) {
-        (Some(directory), _) => Some(
+    let is_local = cluster.is_on_this_host();
+    let disk = match &args.disk {
+        Some(directory) => Some(
             limits::measure_disk(directory)
                 .map_err(|error| CliError::file_io(directory, "measured", &error))?,
         ),
-        // If the directory is on another host or isn't writable, the report omits the disk limits.
-        (None, Some(directory)) => limits::measure_disk(&directory).ok(),
-        (None, None) => None,
+        // If the directory isn't writable, the report omits the disk limits.
+        None => leader_directory(cluster, context)
+            .filter(|_| is_local)
+            .and_then(|directory| limits::measure_disk(&directory).ok()),
     };
-    Ok(HostLimits { disk, loopback: limits::measure_loopback().ok() })
+    if !is_local {
+        output::print_note(REMOTE_NODES_NOTE);
+    }
+    Ok(HostLimits { disk, loopback: is_local.then(limits::measure_loopback).and_then(Result::ok) })
+}
+
+/// The directory that the configuration gives for the leader's data, if that data is there. A
+/// relative path may lead elsewhere from this working directory.
+fn leader_directory(cluster: &TargetCluster, context: &Context) -> Option<PathBuf> {
+    let config = context.config.as_ref()?;
+    let view = cluster.observer.view();
+    let leader = view.leader().filter(|leader| leader.storage != StorageKind::Memory)?;
+    let node = config.node_by_id(leader.node.id)?;
+    let directory = node.data_directory.as_ref().unwrap_or(&config.cluster.data_directory);
+    config.data_directory(node).is_dir().then(|| directory.clone())
 }

@@ -7,6 +7,7 @@ use std::{io, thread};
 
 use raft_client::Endpoint;
 use raft_ctl_core::context::Context;
+use raft_model::events::HealthCode;
 use raft_model::{Index, NodeId, Term};
 use raft_wire::{StatusReply, StatusRole};
 use serde::Serialize;
@@ -96,6 +97,14 @@ impl ClusterView {
         let is_node =
             |node: &&ObservedNode| node.status.is_some() && node.endpoint.node == Some(id);
         self.nodes.iter().find(is_node).map(|node| node.endpoint.clone())
+    }
+
+    /// Whether the node reports that it has reached its limit of client connections.
+    pub(super) fn is_at_connection_limit(&self, id: NodeId) -> bool {
+        let statuses = self.nodes.iter().filter_map(|node| node.status.as_deref());
+        let mut reasons =
+            statuses.filter(|status| status.node.id == id).flat_map(|status| &status.reasons);
+        reasons.any(|reason| reason.has_code(HealthCode::ClientsFull))
     }
 
     /// Discards the changes recorded so far.

@@ -21,7 +21,7 @@ use super::ledger::WriteLedger;
 use super::observer::ClusterEvent;
 use super::overhead::{CpuSample, GeneratorStats};
 use super::plan::BenchPlan;
-use super::shared::SharedState;
+use super::shared::{ConnectionLimit, SharedState};
 use super::timeline::{IntervalStats, SecondSummary, Timeline};
 use super::watchers::Watcher;
 use super::worker::{Worker, WorkerStats};
@@ -116,6 +116,9 @@ impl BenchRunner<'_> {
         let outcome = self.run_threads(plan, &shared, watchers, &mut timeline);
         let mut outcome = outcome.map_err(|error| generator_error(&error))?;
         let (totals, second_summaries) = timeline.finish();
+        if let Some(limit) = shared.connection_limit.get() {
+            return Err(connection_limit_error(limit, plan));
+        }
         if !self.interrupt.is_triggered() {
             check_for_stall(plan, &shared, &outcome, &totals)?;
         }
@@ -300,6 +303,16 @@ fn stalled_error(completed_count: u64, elapsed: Duration, totals: &IntervalStats
         .detail(format!("{} requests had completed by then", output::format_count(completed_count)))
         .details(format_error_counts(totals))
         .hint("`raft-ctl health` shows what is wrong; `raft-ctl bench clean` deletes the keys")
+}
+
+fn connection_limit_error(limit: &ConnectionLimit, plan: &BenchPlan) -> CliError {
+    let ConnectionLimit { node, message: rejection } = limit;
+    let connections = output::pluralize(plan.client_count.into(), "connection", "connections");
+    let message = format!("node {node} has no room for {connections}; there is no result");
+    CliError::new(ErrorCode::Busy, message).detail(rejection).hint(
+        "lower --clients, or raise MaxConnections in raft.ini and the node's file descriptor \
+         limit; `raft-ctl bench clean` deletes the keys",
+    )
 }
 
 fn generator_error(error: &io::Error) -> CliError {

@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use raft_model::{Index, LogTime};
+use raft_model::{Index, LogTime, NodeId};
 
 use super::plan::BenchPlan;
 use super::timeline::RunWindow;
@@ -12,6 +12,13 @@ use super::values::ValueTag;
 
 /// How long to wait for in-flight requests and watch events at the end of a run.
 pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A node that keeps turning connections away, because it has too many.
+pub(super) struct ConnectionLimit {
+    pub(super) node: NodeId,
+    /// The node's own message, which states the limit.
+    pub(super) message: String,
+}
 
 pub(super) struct SharedState {
     pub(super) window: RunWindow,
@@ -21,6 +28,8 @@ pub(super) struct SharedState {
     pub(super) completed_count: AtomicU64,
     /// Whether the threads must stop.
     pub(super) should_stop: AtomicBool,
+    /// Set if the threads have stopped because a node doesn't serve all connections.
+    pub(super) connection_limit: OnceLock<ConnectionLimit>,
     /// The time at which the load ended, and the index of its last acknowledged write.
     pub(super) load_end: OnceLock<(Instant, Index)>,
     /// The number of requests that the threads have claimed, if the plan has a fixed request count
@@ -40,6 +49,7 @@ impl SharedState {
             session_opened_at,
             completed_count: AtomicU64::new(0),
             should_stop: AtomicBool::new(false),
+            connection_limit: OnceLock::new(),
             load_end: OnceLock::new(),
             claimed_count: AtomicU64::new(0),
             salt: rand::random(),

@@ -22,7 +22,7 @@ use super::plan::{BenchPlan, DataGenerator};
 use super::request::{self, AttemptError, BenchRequest, Completion};
 use super::schedule::Schedule;
 use super::session::BenchSession;
-use super::shared::{DRAIN_TIMEOUT, SharedState};
+use super::shared::{ConnectionLimit, DRAIN_TIMEOUT, SharedState};
 use super::targets::TargetSelector;
 use super::timeline::{LatencyKind, StatsRecorder};
 
@@ -34,6 +34,10 @@ const MAX_POLL_TIMEOUT: Duration = Duration::from_millis(20);
 /// How often to poll for replies while the next request is scheduled within a millisecond. Replies
 /// in that period are noticed up to this much later.
 const BUSY_POLL_INTERVAL: Duration = Duration::from_micros(100);
+
+/// After this many failures in a row, a connection isn't merely waiting for the node to notice that
+/// those of the previous run have closed.
+const MAX_FAILURES_AT_LIMIT: u32 = 10;
 
 /// The results of a thread, other than those of its [`StatsRecorder`].
 #[derive(Default)]
@@ -67,6 +71,7 @@ impl WorkerStats {
 /// One thread of the load generator.
 pub(super) struct Worker<'a> {
     plan: &'a BenchPlan,
+    cluster: &'a TargetCluster,
     shared: &'a SharedState,
     handshake: HandshakeOptions,
     targets: TargetSelector<'a>,
@@ -115,6 +120,7 @@ impl<'a> Worker<'a> {
         };
         Ok(Worker {
             plan,
+            cluster,
             shared,
             handshake: HandshakeOptions::new(None, StartNumber(rand::random()))
                 .with_auth(&cluster.auth),
@@ -368,6 +374,23 @@ impl<'a> Worker<'a> {
     fn on_connection_error(&mut self, index: usize) {
         self.targets.clear_leader();
         self.close_for_reconnect(index);
+        self.connections[index].failure_count += 1;
+        self.stop_at_connection_limit(index);
+    }
+
+    /// Stops the run if the node has no room for this connection. Its requests would otherwise wait
+    /// until the end, and count as latency.
+    fn stop_at_connection_limit(&self, index: usize) {
+        let connection = &self.connections[index];
+        if connection.failure_count >= MAX_FAILURES_AT_LIMIT
+            && let (Some(node), Some(message)) = (connection.node, &connection.last_rejection)
+            && self.cluster.observer.view().is_at_connection_limit(node)
+        {
+            self.shared
+                .connection_limit
+                .get_or_init(|| ConnectionLimit { node, message: message.clone() });
+            self.shared.should_stop.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Closes a connection, which the next maintenance pass after its backoff reopens.

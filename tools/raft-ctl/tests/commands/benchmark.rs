@@ -73,3 +73,25 @@ fn only_a_closed_loop_mentions_coordinated_omission() {
     let output = bench(&cluster, "put --requests 5 --rate 100").expect_stdout("open loop");
     assert!(!output.stdout.contains("omission"), "{output:?}");
 }
+
+#[test]
+fn remote_nodes_are_not_compared_with_this_host() {
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::create_dir(directory.path().join("1")).unwrap();
+    let (data, config) = (directory.path().display(), directory.path().join("raft.ini"));
+    for (behavior, is_local) in [(NodeBehavior::Healthy, true), (NodeBehavior::Tunnelled, false)] {
+        let cluster = FakeCluster::start(behavior);
+        let text = format!(
+            "[Cluster]\nDataDirectory = {data}\n[Nodes]\nNode1 = A\n\
+             [Node.A]\nHost = 127.0.0.1\nPort = {}\n",
+            cluster.port
+        );
+        std::fs::write(&config, text).unwrap();
+        let args = ["-c", config.to_str().unwrap(), "bench", "put", "--requests=5", "--clients=1"];
+        let output = cluster.run(&args).expect_code(0);
+        for line in ["this machine", "4 KiB synced", "disk bandwidth"] {
+            assert_eq!(output.stdout.contains(line), is_local, "{output:?}");
+        }
+        assert_eq!(output.stderr.contains("raft-ctl check disk"), !is_local, "{output:?}");
+    }
+}

@@ -58,6 +58,8 @@ pub(crate) enum NodeBehavior {
     Follower,
     /// Responds only to status requests.
     Unresponsive,
+    /// Advertises an address of another host, as a node at the end of a tunnel does.
+    Tunnelled,
 }
 
 /// The fault that the fake node injects when it serves a snapshot. The numbers are byte offsets.
@@ -478,7 +480,11 @@ impl NodeState {
 
     fn status(&self) -> StatusReply {
         let local_member = voter(self.id, self.id.into(), *self.port.get().unwrap());
-        let address = local_member.address.clone();
+        let address = match self.behavior {
+            // This block is reserved for documentation, and nothing connects to it.
+            NodeBehavior::Tunnelled => "192.0.2.1:3111".to_owned(),
+            _ => local_member.address.clone(),
+        };
         let is_bootstrapping = self.behavior == NodeBehavior::Bootstrapping;
         let is_leader = !matches!(
             self.behavior,
