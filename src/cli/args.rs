@@ -2,7 +2,8 @@
 
 use std::env;
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::os::unix::fs::FileTypeExt;
+use std::path::{Path, PathBuf};
 
 use clap::error::{ContextKind, ContextValue};
 use clap::{ArgGroup, Parser};
@@ -181,6 +182,22 @@ impl CliArgs {
         self.all || self.single
     }
 
+    /// Returns an error message if an option names a pipe, but its file is read more than once.
+    pub(crate) fn misused_pipe(&self) -> Option<&'static str> {
+        let is_pipe = |path: &Path| match path.metadata() {
+            Ok(metadata) => metadata.file_type().is_fifo(),
+            Err(_) => path == Path::new("-"),
+        };
+        let has_children = (self.all || self.gate) && !self.check_config;
+        if self.restore.as_deref().is_some_and(is_pipe) {
+            Some("--restore needs a file, not a pipe: the snapshot is read more than once")
+        } else if has_children && self.config.as_deref().is_some_and(is_pipe) {
+            Some("with --all or --gate, --config needs a file, not a pipe: each process reads it")
+        } else {
+            None
+        }
+    }
+
     /// The configuration file to read.
     pub(crate) fn config_path(&self) -> PathBuf {
         let path = self.config.clone().or_else(config::find_default_file);
@@ -272,6 +289,24 @@ mod tests {
         ] {
             let error = CliArgs::try_parse_from(flags).expect_err("the command line is invalid");
             assert_eq!(error.exit_code(), 2, "{flags:?}");
+        }
+    }
+
+    #[test]
+    fn pipe_is_rejected_where_a_file_is_read_again() {
+        use std::os::fd::AsRawFd;
+
+        let (reader, _writer) = std::io::pipe().unwrap();
+        let pipe = format!("/proc/self/fd/{}", reader.as_raw_fd());
+        for (flags, is_rejected) in [
+            (&["raft", "--all", "-c", &pipe][..], true),
+            (&["raft", "-n", "1", "--restore", &pipe], true),
+            (&["raft", "-n", "1", "--restore", "-"], true),
+            (&["raft", "-n", "1", "-c", &pipe], false),
+            (&["raft", "--all", "-c", "/dev/null", "--restore", "missing.snap"], false),
+        ] {
+            let args = CliArgs::try_parse_from(flags).unwrap();
+            assert_eq!(args.misused_pipe().is_some(), is_rejected, "{flags:?}");
         }
     }
 

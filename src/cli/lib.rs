@@ -139,6 +139,10 @@ fn open_machine(
 /// Runs the selected mode and returns the exit code. Here and below, `Err` is also an exit code,
 /// and means that nothing was started.
 fn dispatch(args: &CliArgs, open: OpenMachineFn<'_>, output: &LineQueue) -> Result<u8, u8> {
+    if let Some(message) = args.misused_pipe() {
+        output.print_with_level(Level::Error, &format!("error: {message}; nothing was started\n"));
+        return Err(exit::CONFIGURATION);
+    }
     match args {
         CliArgs { pages: Some(directory), .. } => {
             Err(daemon::write_man_and_completions(CliArgs::command(), directory, output))

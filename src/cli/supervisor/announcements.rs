@@ -1,5 +1,6 @@
 //! Announces when the cluster started by `--all` or `--single` is ready to serve requests.
 
+use log::Level;
 use raft_model::events::{SupervisorLogEvent, log_event};
 use raft_ops::daemon::LogFormat;
 
@@ -37,10 +38,15 @@ impl Supervisor<'_> {
         }
         let Some(readiness) = self.pending_announcement.take() else { return };
         match (readiness, self.log.format()) {
-            (Readiness::Ready { node_count, leader }, LogFormat::Json) => {
+            (Readiness::Ready { node_count, leader, .. }, LogFormat::Json) => {
                 log_event!(SupervisorLogEvent::ClusterServes; nodes = node_count, leader)
             }
-            (Readiness::Ready { node_count, leader }, LogFormat::Text) => {
+            (Readiness::Ready { node_count, leader, unlisted_members }, LogFormat::Text) => {
+                if let Some(warning) = unlisted_members {
+                    self.log
+                        .queue()
+                        .print_with_level(Level::Warn, &format!("warning: {warning}\n"));
+                }
                 let subject = if node_count == 1 { "node is" } else { "nodes are" };
                 let suggestion = self.suggest_command();
                 self.log

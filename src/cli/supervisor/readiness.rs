@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use log::Level;
 use raft_client::{Client, ClientAuth, ClientAuthFiles, ClientSetup, Endpoint, Options};
 use raft_model::NodeId;
-use raft_ops::config::{Config, LoadedConfig, NodeConfig};
+use raft_ops::config::{Config, LoadedConfig, NodeConfig, describe_unlisted_members};
 use raft_ops::daemon::LineQueue;
 use raft_wire::StatusReply;
 
@@ -27,6 +27,8 @@ pub(super) enum Readiness {
         node_count: usize,
         /// The label of the leader.
         leader: String,
+        /// A warning about members that the configuration doesn't list.
+        unlisted_members: Option<String>,
     },
     /// There has been no leader for a while, for this reason.
     NoLeader(String),
@@ -105,7 +107,8 @@ fn poll_until_ready(
         {
             let label = config.node_by_id(leader).map(|node| node.label.clone());
             let leader = label.unwrap_or_else(|| format!("node {leader}"));
-            report(Readiness::Ready { node_count: nodes.len(), leader });
+            let unlisted_members = unlisted_members(config, &replies);
+            report(Readiness::Ready { node_count: nodes.len(), leader, unlisted_members });
             return;
         }
         if !has_reported_no_leader && started_at.elapsed() >= NO_LEADER_REPORT_DELAY {
@@ -134,6 +137,11 @@ fn common_leader(replies: &[Option<Box<StatusReply>>]) -> Option<NodeId> {
     leaders.all(|leader| leader == Some(first)).then_some(first)
 }
 
+fn unlisted_members(config: &Config, replies: &[Option<Box<StatusReply>>]) -> Option<String> {
+    let newest = replies.iter().flatten().max_by_key(|status| status.configuration_index)?;
+    describe_unlisted_members(config, newest.configuration.members())
+}
+
 /// Explains why there is no leader, based on the nodes' status replies.
 fn no_leader_reason(config: &Config, replies: &[Option<Box<StatusReply>>]) -> String {
     let statuses: Vec<&StatusReply> = replies.iter().flatten().map(|reply| &**reply).collect();
@@ -147,5 +155,6 @@ fn no_leader_reason(config: &Config, replies: &[Option<Box<StatusReply>>]) -> St
     } else if statuses.len() <= config.nodes.len() / 2 {
         text += ", and a majority is needed to elect a leader";
     }
+    text.extend(unlisted_members(config, replies).map(|warning| format!("; {warning}")));
     text
 }

@@ -36,6 +36,9 @@ impl Endpoint {
     pub fn parse(text: &str) -> Result<Endpoint, EndpointError> {
         let invalid = |reason| EndpointError { text: text.to_owned(), reason };
         let text = text.trim();
+        if let Some(reason) = other_notation(text) {
+            return Err(invalid(reason));
+        }
         let (host, port) = text.rsplit_once(':').ok_or_else(|| invalid("there is no port"))?;
         let host = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
             Some(host) if host.parse::<Ipv6Addr>().is_ok() => host,
@@ -52,12 +55,47 @@ impl Endpoint {
         if host.len() > MAX_HOST_BYTES || !host.bytes().all(is_host_byte) {
             return Err(invalid("the host is neither a name nor an address"));
         }
+        if is_mistyped_ipv4(host) {
+            return Err(invalid("an IPv4 address has four numbers in 0..255"));
+        }
         let is_numeric = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
         let port = port.parse::<u16>().ok().filter(|port| is_numeric && *port > 0);
         let port = port.ok_or_else(|| invalid("the port is not a number in 1..65535"))?;
         let address = Address { host: host.to_owned(), port };
         Ok(Endpoint { node: None, label: None, address })
     }
+}
+
+/// Recognizes the ways in which other programs write addresses, and says how they differ.
+fn other_notation(text: &str) -> Option<&'static str> {
+    let has_several_ports = text.matches(':').count() > 1;
+    Some(if text.is_empty() {
+        "it is empty"
+    } else if text.contains("://") {
+        "it is a URL, but nodes have their own protocol, and take no scheme"
+    } else if text.contains('/') {
+        "it has a slash, but nodes take no path"
+    } else if text.contains('@') {
+        "it has a user, but users are identified by a certificate or a token"
+    } else if text.contains('=') {
+        "it has a label before the host"
+    } else if has_several_ports && text.contains([' ', '\t', '\n', ';', ',']) {
+        "it has several addresses, which a list separates with commas"
+    } else if text.bytes().all(|byte| byte.is_ascii_digit()) {
+        "there is no host"
+    } else if text.ends_with(']') {
+        "there is no port"
+    } else {
+        return None;
+    })
+}
+
+/// A resolver would take `10.0.1` for `10.0.0.1`, and look `10.0.0.256` up as a name.
+fn is_mistyped_ipv4(host: &str) -> bool {
+    let parts: Vec<&str> = host.split('.').collect();
+    parts.len() > 2
+        && host.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.')
+        && (parts.len() != 4 || parts.iter().any(|part| part.parse::<u8>().is_err()))
 }
 
 /// The maximum length of a host name.
@@ -82,6 +120,7 @@ mod tests {
             ("10.0.0.1:3111", "10.0.0.1", 3111),
             ("db-1.example.org:1", "db-1.example.org", 1),
             ("[fe80::1]:65535", "fe80::1", 65535),
+            ("127.1:3111", "127.1", 3111),
             (" localhost:3111 ", "localhost", 3111),
         ] {
             let address = Endpoint::parse(text).unwrap().address;
@@ -92,7 +131,9 @@ mod tests {
     #[test]
     fn parse_error_states_the_reason() {
         for (text, reason) in [
-            ("", "no port"),
+            ("", "empty"),
+            ("3111", "no host"),
+            ("[::1]", "no port"),
             ("localhost", "no port"),
             (":3111", "no host"),
             ("a:0", "1..65535"),
@@ -100,7 +141,16 @@ mod tests {
             ("a:+1", "1..65535"),
             ("::1:3111", "brackets"),
             ("[x]:3111", "IPv6"),
-            ("http://a:3111", "brackets"),
+            ("http://a:3111", "a URL"),
+            ("redis://a", "a URL"),
+            ("a:3111/", "no path"),
+            ("ann@a:3111", "a user"),
+            ("A=a:3111", "a label"),
+            ("a:1 b:2", "several addresses"),
+            ("a:1;b:2", "several addresses"),
+            ("10.0.1:3111", "four numbers"),
+            ("10.0.0.256:3111", "four numbers"),
+            ("10.0..1:3111", "four numbers"),
             ("a b:1", "neither"),
         ] {
             let error = Endpoint::parse(text).unwrap_err().to_string();

@@ -10,6 +10,11 @@ use super::values;
 
 const PAGE_BYTES: u64 = 4096;
 
+/// Below `default / divisor`, a bare number would be closer to the default if it meant seconds, or
+/// MiB. Each divisor is about the square root of the ratio of the two units.
+const TINY_DURATION_DIVISOR: u32 = 30;
+const TINY_SIZE_DIVISOR: u64 = 1024;
+
 /// The definition of one key in a section whose values are stored in a `T`.
 pub(super) struct KeySpec<T> {
     pub(super) name: &'static str,
@@ -92,6 +97,29 @@ impl<T: Clone> KeySpec<T> {
             ValueKind::Text { store, .. } => store(target, text)?,
         }
         Ok(())
+    }
+
+    /// Returns a warning if `text` is a number without a unit, and so far below the default that a
+    /// larger unit was probably meant.
+    pub(super) fn missing_unit_warning(&self, text: &str) -> Option<String> {
+        let number = values::parse_count(text).filter(|number| *number > 0)?;
+        let KeyDefault::Text(default) = self.default else { return None };
+        let (meaning, likely_unit) = match self.kind {
+            ValueKind::Duration(..) => {
+                let duration = Duration::from_millis(number);
+                let is_tiny = duration < values::parse_duration(default)? / TINY_DURATION_DIVISOR;
+                (is_tiny.then(|| format!("{} s", number as f64 / 1000.0))?, "s")
+            }
+            ValueKind::Size(..) => {
+                let is_tiny = number < values::parse_size(default)? / TINY_SIZE_DIVISOR;
+                (is_tiny.then(|| format!("{number} bytes"))?, "MiB")
+            }
+            _ => return None,
+        };
+        let name = self.name;
+        Some(format!(
+            "{name} = {number} means {meaning}; write a unit, as in {number}{likely_unit}"
+        ))
     }
 
     /// Formats the value in raft.ini syntax. Returns `None` if there is no value.

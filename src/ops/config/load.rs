@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use raft_model::NodeId;
 
-use super::diagnostics::{Diagnostic, Diagnostics, sanitize};
+use super::diagnostics::{Diagnostic, Diagnostics, Location, sanitize};
 use super::gate::{GATE_KEYS, GateConfig};
 use super::ini::{self, Document, Section, SectionState, normalize_key};
 use super::keys::{KeySpec, ValueKind};
@@ -67,6 +67,7 @@ pub struct LoadedConfig {
     #[doc(hidden)]
     pub maps_all_appends: bool,
     pub(super) max_memory: Option<u64>,
+    pub(super) max_memory_location: Location,
     pub(super) max_script_time: Duration,
     pub(super) tls: TlsConfig,
     pub(super) gate: GateConfig,
@@ -272,6 +273,9 @@ impl Loader<'_> {
             &mut self.report,
         );
         let file = self.report.file().to_owned();
+        let max_memory_origin = self.origins.get(&("Storage".to_owned(), "MaxMemory"));
+        let max_memory_location =
+            self.report.location(max_memory_origin.unwrap_or(&Origin::Default));
         let warnings = self.report.finish()?;
         let Loader { suspicious_values, origins, http_addresses, priorities, .. } = self;
         Ok(LoadedConfig {
@@ -284,6 +288,7 @@ impl Loader<'_> {
             max_archive_age,
             maps_all_appends,
             max_memory,
+            max_memory_location,
             max_script_time: client.max_script_time,
             tls,
             gate,
@@ -370,6 +375,9 @@ impl Loader<'_> {
         };
         match result {
             Ok(()) => {
+                if let Some(warning) = value.and_then(|text| key.missing_unit_warning(text)) {
+                    self.report.warning(&origin, warning);
+                }
                 self.record_suspicious_value(section, key, value.unwrap_or_default(), &origin);
                 self.origins.insert((section.to_owned(), key.name), origin);
             }

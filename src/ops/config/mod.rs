@@ -7,6 +7,7 @@ mod diagnostics;
 mod disk_space;
 mod effective;
 mod gate;
+mod host_memory;
 mod ini;
 mod keys;
 mod load;
@@ -21,6 +22,7 @@ mod suggest;
 mod suspicious_values;
 mod tls;
 mod unknown_names;
+mod unlisted_members;
 mod validate;
 mod values;
 
@@ -43,6 +45,7 @@ pub use settings::{
     StorageClass, StorageConfig, SyncPolicy,
 };
 pub use tls::{TlsConfig, TlsMode};
+pub use unlisted_members::describe_unlisted_members;
 pub use values::{parse_duration, parse_size};
 
 #[cfg(test)]

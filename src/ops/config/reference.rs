@@ -92,6 +92,7 @@ The file is UTF-8, at most 256 KiB long, in the format of Python's `configparser
 - A switch is `True`, `yes`, `on` or `1`, or `False`, `no`, `off` or `0`.
 - A duration is a whole number with `ms` (the default), `s`, `m`, `h` or `d`.
 - A size is a whole number with `B` (the default), `KiB` to `TiB`, or the decimal `KB` to `TB`.
+- A duration or size without a unit causes a warning if it is far below the key's default.
 - Relative paths start at the working directory.
 
 ## Overriding the file

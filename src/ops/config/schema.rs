@@ -99,7 +99,8 @@ pub(super) const STORAGE_KEYS: &[KeySpec<StorageSection>] = &[
             format: |storage| storage.max_memory.map(values::format_size),
         },
         doc: "The node's [memory limit](limits.md#memory). Set it if other programs on the host \
-              need much memory. With `raft --all`, the default is divided among the nodes.",
+              need much memory. With `raft --all`, the default is divided among the nodes. \
+              A value above the host's memory causes a warning.",
     },
 ];
 

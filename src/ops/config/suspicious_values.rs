@@ -86,6 +86,8 @@ impl LoadedConfig {
     /// - the nodes keep their data in memory, or
     /// - the value is the name of a cluster that the node is joining.
     ///
+    /// This also warns if `MaxMemory` exceeds the host's memory.
+    ///
     /// Clients of the cluster don't need to call this.
     ///
     /// # Errors
@@ -108,6 +110,7 @@ impl LoadedConfig {
         });
         let new_diagnostics: Vec<Diagnostic> = new_diagnostics.collect();
         self.warnings.extend(new_diagnostics);
+        self.warnings.extend(self.host_memory_warning());
         if self.warnings.iter().any(|diagnostic| diagnostic.severity == Severity::Error) {
             return Err(Diagnostics::new(self.warnings));
         }

@@ -115,7 +115,10 @@ pub(super) fn parse_host(text: &str) -> Result<String, String> {
     if let Ok(address) = unbracketed.parse::<IpAddr>() {
         return Ok(address.to_string());
     }
-    if text.matches(':').count() == 1 {
+    if text.contains("://") {
+        return Err("must be a host alone, without a scheme such as http://".to_owned());
+    }
+    if text.matches(':').count() == 1 || text.contains("]:") {
         return Err("must be a host alone; the port has a key of its own".to_owned());
     }
     let is_dns_label = |part: &str| {
@@ -163,6 +166,12 @@ impl FromStr for Address {
             Ok(ListenAddress { host, port: Some(port) }) => Ok(Address { host, port }),
             Ok(ListenAddress { port: None, .. }) => {
                 Err("must be HOST:PORT; the port is missing".into())
+            }
+            Err(_) if text.contains("://") => {
+                Err("must be HOST:PORT, without a scheme such as http://".into())
+            }
+            Err(_) if text.rsplit_once(':').is_some_and(|(host, _)| parse_host(host).is_ok()) => {
+                Err("must be HOST:PORT, with a port of 1..65535".into())
             }
             Err(_) => Err("must be HOST:PORT, such as 10.0.0.1:3111 or [::1]:3111".into()),
         }
@@ -271,6 +280,20 @@ mod tests {
         assert_eq!(parse_host("db-3.example.org").unwrap(), "db-3.example.org");
         for invalid in ["", "a b", "127.0.0", "10.0.0.256", "a..b", "a:1", "x/y", "[::1", ":::"] {
             assert!(parse_host(invalid).is_err(), "{invalid}");
+        }
+    }
+
+    #[test]
+    fn address_errors_name_the_mistake() {
+        for (text, reason) in
+            [("http://a", "scheme"), ("http://a:1", "scheme"), ("[::1]:1", "port")]
+        {
+            assert!(parse_host(text).unwrap_err().contains(reason), "{text}");
+        }
+        for (text, reason) in
+            [("tcp://a:1", "scheme"), ("a:70000", "1..65535"), ("a b:1", "such as")]
+        {
+            assert!(text.parse::<Address>().unwrap_err().contains(reason), "{text}");
         }
     }
 

@@ -112,11 +112,15 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
         kind: ValueKind::Text {
             allowed: "off, or a duration from 10s",
             store: |section, text| {
-                section.max_archive_age = match values::parse_duration(text) {
-                    _ if text.eq_ignore_ascii_case("off") => MaxArchiveAge::Off,
-                    Some(age) if age >= MIN_ARCHIVE_AGE => MaxArchiveAge::Limit(age),
-                    _ => return Err("must be off, or a duration from 10s".into()),
-                };
+                section.max_archive_age =
+                    match values::parse_duration(text) {
+                        _ if text.eq_ignore_ascii_case("off") => MaxArchiveAge::Off,
+                        Some(age) if age >= MIN_ARCHIVE_AGE => MaxArchiveAge::Limit(age),
+                        _ => return Err(
+                            "must be off, or a duration from 10s; a bare number is milliseconds"
+                                .into(),
+                        ),
+                    };
                 Ok(())
             },
             format: |section| match section.max_archive_age {

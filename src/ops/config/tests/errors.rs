@@ -518,3 +518,38 @@ fn certificate_names_must_cover_all_nodes() {
         "{warnings:?}"
     );
 }
+
+#[test]
+fn number_that_probably_lacks_its_unit_causes_a_warning() {
+    let warnings = |lines| load_warnings(&three_node_ini(lines));
+    assert_eq!(
+        warnings("[Snapshot]\nMaxAge = 3600"),
+        "raft.ini:2:10: warning: MaxAge = 3600 means 3.6 s; write a unit, as in 3600s\n    \
+         2 | MaxAge = 3600"
+    );
+    assert!(warnings("[Client]\nRequestTimeout = 30").contains("means 0.03 s"));
+    assert!(
+        warnings("[Storage]\nMinFreeSpace = 512").contains("512 bytes; write a unit, as in 512MiB")
+    );
+    for lines in [
+        "[Snapshot]\nMaxAge = 3600ms",
+        "[Snapshot]\nMaxAge = 3600000",
+        "[Client]\nRequestTimeout = 250",
+        "[Cluster]\nElectionTimeout = 300",
+        "[Storage]\nMinFreeSpace = 0",
+    ] {
+        assert_eq!(warnings(lines), "", "{lines}");
+    }
+    let errors = load_errors(&three_node_ini("[Cluster]\nMaxArchiveAge = 3600"));
+    assert!(errors.contains("a bare number is milliseconds"), "{errors}");
+}
+
+#[test]
+fn max_memory_above_the_host_causes_a_warning_at_startup() {
+    let text = |size| three_node_ini(&format!("[Storage]\nMaxMemory = {size}"));
+    let warning = check_start(&text("64TiB"), Some("A"), &[]).unwrap();
+    let expected = "raft.ini:2:13: warning: MaxMemory = 64TiB: this host has only ";
+    assert!(warning.starts_with(expected), "{warning}");
+    assert_eq!(check_start(&text("64MiB"), Some("A"), &[]).unwrap(), "");
+    assert_eq!(load_warnings(&text("64TiB")), "", "a client's host is irrelevant");
+}

@@ -65,7 +65,7 @@ fn each_node_list_error_is_reported_once() {
     let id_too_large = ",".repeat(70_000) + "host:1";
     for (list, expected) in [
         ("one", "RAFT_NODES: error: node 1, \"one\": the address must be HOST:PORT; the port is"),
-        ("A=http://one:1", "the address must be HOST:PORT, such as"),
+        ("A=http://one:1", "the address must be HOST:PORT, without a scheme"),
         ("7=one:1", "wrong label: a label must not be all digits"),
         ("a-1=one:1,A_1=two:1", "node 2, \"A_1=two:1\": node 1 has the label a-1"),
         ("one:1,one:1", "RAFT_NODES: error: nodes node1 and node2 have the same address"),
