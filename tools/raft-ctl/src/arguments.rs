@@ -12,7 +12,7 @@ use clap::{Arg, ArgMatches, Command, FromArgMatches};
 use raft_ctl_args::{Cli, command, help_command};
 use raft_ctl_core::output::{self, WARNING_STYLE, styled};
 
-use crate::{ignored_options, key_escapes, tips};
+use crate::{ignored_options, key_escapes, misread_options, tips};
 
 /// Two options that are valid only together.
 const PAIRED_OPTIONS: [&str; 2] = ["client_id", "seq"];
@@ -40,6 +40,8 @@ const MAX_REWRITES: usize = 3;
 /// Parses the arguments, the first of which is the program's name.
 pub(crate) fn parse(args: Vec<OsString>) -> Result<ParsedArgs, clap::Error> {
     let (args, result) = normalize(args);
+    let shows_help = result.as_ref().is_err_and(|error| error.kind() == ErrorKind::DisplayHelp);
+    misread_options::check(&args, shows_help)?;
     result.map_err(|error| match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
             let result = help_command().try_get_matches_from(&args);
@@ -192,7 +194,7 @@ fn add_env_var_hint(mut error: clap::Error) -> clap::Error {
     error
 }
 
-fn without_env(option: Arg) -> Arg {
+pub(crate) fn without_env(option: Arg) -> Arg {
     option.env(Resettable::<clap::builder::OsStr>::Reset)
 }
 

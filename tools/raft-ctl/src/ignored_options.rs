@@ -72,13 +72,17 @@ impl CommandTraits {
     }
 }
 
-/// Returns a warning for each ignored option for whose clap id `is_given` returns `true`.
+/// Returns a warning for each ignored option for whose clap id `is_given` returns `true`. Clears
+/// an ignored `--node`, which would otherwise still have to name a node.
 pub(super) fn warnings(
     cli: &mut Cli,
     command_name: &str,
     is_given: impl Fn(&str) -> bool,
 ) -> Vec<String> {
     let options = global_options(cli).into_iter().chain(command_options(&cli.command));
+    if command_traits(&cli.command, &cli.global).node.is_some() {
+        cli.global.node = None;
+    }
     let warning = |(id, reason): (&str, IgnoreReason)| {
         let reason = reason.filter(|_| is_given(id))?;
         Some(format!("`{command_name}` ignores --{}: {reason}", id.replace('_', "-")))
@@ -250,7 +254,10 @@ fn bench_traits(args: &BenchArgs) -> CommandTraits {
         // `--node` selects the node of the watchers.
         Workload::Watch | Workload::Clean => (false, true),
     };
-    let node = used_if(uses_node, "a workload that writes always measures the leader");
+    let node = used_if(
+        uses_node,
+        "writes always go to the leader; for the number of requests, use --requests, not -n",
+    );
     CommandTraits { node, chooses_consistency: reads, ..CHANGE }
 }
 

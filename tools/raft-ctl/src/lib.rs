@@ -9,6 +9,7 @@ mod arguments;
 mod commands;
 mod ignored_options;
 mod key_escapes;
+mod misread_options;
 mod tips;
 mod tls;
 

@@ -10,3 +10,4 @@ mod log_reading;
 mod log_remote;
 mod report;
 mod ui;
+mod unlisted_members;

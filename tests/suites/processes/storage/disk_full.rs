@@ -24,6 +24,8 @@ fn leader_with_full_disk_steps_down_and_recovers_without_restart() {
             .status(1)
             .filter(|status| status.role == StatusRole::Follower && status.leader.is_some())
     });
+    let status: serde_json::Value = serde_json::from_str(&cluster.ctl("status --json")).unwrap();
+    assert!(status["nodes"][0]["behind"].as_u64() >= Some(10), "{status}");
     volume.release_space();
     cluster.node(1).wait_for_output("disk_has_room");
     cluster.wait_for_convergence();

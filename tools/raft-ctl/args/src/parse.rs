@@ -91,7 +91,7 @@ pub(super) fn count(text: &str) -> Result<u64, String> {
     let units = [("k", 1000), ("M", 1_000_000)];
     let unit = units.iter().find_map(|(unit, scale)| Some((text.strip_suffix(unit)?, *scale)));
     let (digits, scale) = unit.unwrap_or((text, 1));
-    let number = digits.parse::<u64>().ok().filter(|_| !digits.starts_with('+'));
+    let number = without_commas(digits).parse::<u64>().ok().filter(|_| !digits.starts_with('+'));
     number
         .and_then(|number| number.checked_mul(scale))
         .ok_or_else(|| "expected a count, for example 100000, 100k or 2M".to_owned())
@@ -100,7 +100,15 @@ pub(super) fn count(text: &str) -> Result<u64, String> {
 
 /// Parses a log index or a number of entries. Zero is allowed.
 pub(super) fn index(text: &str) -> Result<u64, String> {
-    text.parse().map_err(|_| "expected a whole number, for example 0 or 883410".to_owned())
+    let number = without_commas(text).parse();
+    number.map_err(|_| "expected a whole number, for example 0 or 883410".to_owned())
+}
+
+/// Removes commas that separate thousands, so that a number can be pasted from any output.
+fn without_commas(text: &str) -> String {
+    let mut lengths = text.split(',').map(str::len);
+    let is_grouped = matches!(lengths.next(), Some(1..=3)) && lengths.all(|length| length == 3);
+    if is_grouped { text.replace(',', "") } else { text.to_owned() }
 }
 
 /// Parses the index of an entry, which is at least 1.
@@ -181,6 +189,14 @@ mod tests {
         for invalid in ["", "k", "1.5k", "0", "-1", "99999999999999999999", "18446744073709551615k"]
         {
             assert!(count(invalid).is_err(), "{invalid}");
+        }
+    }
+
+    #[test]
+    fn numbers_may_have_commas_between_thousands() {
+        assert_eq!((index("161,491"), count("1,000,000")), (Ok(161_491), Ok(1_000_000)));
+        for invalid in ["1,5", "1234,567", ",100", "100,", "1,5k"] {
+            assert!(index(invalid).is_err() && count(invalid).is_err(), "{invalid}");
         }
     }
 

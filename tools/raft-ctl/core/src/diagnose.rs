@@ -10,6 +10,7 @@ use raft_client::{
 };
 use raft_model::events::HealthCode;
 use raft_model::{Configuration, Member, MemberRole, NodeId};
+use raft_ops::config::describe_unlisted_members;
 use raft_ops::daemon::format_nodes;
 use raft_state::kv::CommandRejection;
 use raft_wire::released_text::{reports_unreachable, strip_os_error_codes};
@@ -29,6 +30,15 @@ const AUTH_HINT: &str = "see --ca, --cert and --token-file, and [Tls] in raft.in
 
 /// The hint for nodes that may be running, but whose host names couldn't be resolved.
 pub const DNS_HINT: &str = "check the host names, the name servers in /etc/resolv.conf, and that the nodes are running; if DNS is slow, raise --timeout";
+
+/// The hint for a port at which no node listens, but something else does, or usually does.
+const WRONG_PORT_HINT: &str = "use a node's Port from raft.ini (such as 3111), not its Http port \
+                               or a Redis or etcd port, and check that the node has this version";
+
+/// The default ports of Redis, Sentinel and etcd, which `raft-gate` uses too.
+const GATE_PORTS: [u16; 3] = [6379, 26379, 2379];
+
+const CONNECTION_LIMIT_HINT: &str = "MaxConnections in raft.ini sets the limit";
 
 const RETRY_HINT: &str = "try again; nothing was written";
 
@@ -70,10 +80,21 @@ fn connect_error(attempts: &[Attempt]) -> CliError {
     if has_lookup_failure(attempts) {
         return error.hint(format!("{DNS_HINT}; nothing was written"));
     }
+    if has_only_gate_ports(attempts) {
+        return error.hint(format!("{WRONG_PORT_HINT}; nothing was written"));
+    }
     let pronoun = if attempts.len() > 1 { "them" } else { "it" };
     error.hint(format!(
         "start raft on {pronoun}, or see --config and --endpoints; nothing was written"
     ))
+}
+
+/// Whether all attempts went to the port of a gate. The addresses in raft.ini are those of nodes.
+fn has_only_gate_ports(attempts: &[Attempt]) -> bool {
+    let is_gate_port = |Attempt { endpoint, .. }: &Attempt| {
+        endpoint.node.is_none() && GATE_PORTS.contains(&endpoint.address.port)
+    };
+    !attempts.is_empty() && attempts.iter().all(is_gate_port)
 }
 
 /// Whether the host name of any of these nodes couldn't be resolved.
@@ -84,19 +105,24 @@ pub fn has_lookup_failure(attempts: &[Attempt]) -> bool {
 /// Returns the hint to show when every node failed with one of `errors`.
 pub fn unreachable_hint<'a>(errors: impl Iterator<Item = &'a ClientError>) -> &'static str {
     let errors: Vec<&ClientError> = errors.collect();
-    let is_auth_error = |error: &ClientError| match error {
-        ClientError::Refused(rejection) => {
-            matches!(
-                rejection.reason,
-                RejectionReason::Door { code: HelloRejection::AUTHENTICATION, .. }
-            )
-        }
-        ClientError::Unknown(_) => false,
+    let has_rejection = |expected: HelloRejection| {
+        errors.iter().any(|error| match error {
+            ClientError::Refused(rejection) => {
+                matches!(rejection.reason, RejectionReason::Door { code, .. } if code == expected)
+            }
+            ClientError::Unknown(_) => false,
+        })
     };
-    if errors.iter().copied().any(is_auth_error) {
+    if has_rejection(HelloRejection::AUTHENTICATION) {
         AUTH_HINT
+    } else if has_rejection(HelloRejection::TOO_MANY) {
+        CONNECTION_LIMIT_HINT
     } else if errors.iter().any(|error| has_lookup_failure(error.attempts())) {
         DNS_HINT
+    } else if has_rejection(HelloRejection::PROTOCOL)
+        || errors.iter().any(|error| has_only_gate_ports(error.attempts()))
+    {
+        WRONG_PORT_HINT
     } else {
         "start raft on them, or see --config and --endpoints"
     }
@@ -166,8 +192,12 @@ pub fn no_leader_error(context: &Context) -> CliError {
         }
         _ => "an election is probably in progress: try again, or see `raft-ctl status`".to_owned(),
     };
+    let newest = statuses.iter().max_by_key(|status| status.configuration_index);
+    let unlisted_members = context.config.as_ref().zip(newest).and_then(|(config, status)| {
+        describe_unlisted_members(config, status.configuration.members())
+    });
     CliError::new(ErrorCode::NoLeader, message)
-        .details(details)
+        .details(details.chain(unlisted_members))
         .hint(format!("{hint}; nothing was written"))
 }
 
@@ -390,14 +420,16 @@ fn node_error(code: RejectionCode, text: &str, context: &Context) -> CliError {
 
 fn handshake_error(code: HelloRejection, text: &str) -> CliError {
     match code {
-        HelloRejection::PROTOCOL | HelloRejection::FEATURE_LEVEL | HelloRejection::ROLE => {
+        HelloRejection::PROTOCOL => CliError::new(ErrorCode::Incompatible, text)
+            .hint(format!("{WRONG_PORT_HINT}; nothing was written")),
+        HelloRejection::FEATURE_LEVEL | HelloRejection::ROLE => {
             CliError::new(ErrorCode::Incompatible, text)
                 .hint("check that a raft node of this version listens there; nothing was written")
         }
         HelloRejection::AUTHENTICATION => CliError::new(ErrorCode::Authentication, text)
             .hint(format!("{AUTH_HINT}; nothing was written")),
         HelloRejection::TOO_MANY => CliError::new(ErrorCode::Busy, text)
-            .hint("MaxConnections in raft.ini sets the limit; nothing was written"),
+            .hint(format!("{CONNECTION_LIMIT_HINT}; nothing was written")),
         HelloRejection::STOPPING => CliError::new(ErrorCode::Stopping, text).hint(RETRY_HINT),
         _ => CliError::new(ErrorCode::WrongCluster, text).hint(
             "check that --config or --endpoints names the right cluster; nothing was written",
@@ -408,9 +440,8 @@ fn handshake_error(code: HelloRejection, text: &str) -> CliError {
 fn store_error(rejection: CommandRejection) -> CliError {
     let text = rejection.to_string();
     match rejection {
-        CommandRejection::NotANumber => {
-            CliError::new(ErrorCode::NotANumber, text).hint("`raft-ctl get` shows the value")
-        }
+        CommandRejection::NotANumber => CliError::new(ErrorCode::NotANumber, text)
+            .hint("`raft-ctl get --json` shows the value; one from `echo` ends with a newline"),
         CommandRejection::Overflow => CliError::new(ErrorCode::Overflow, text),
         CommandRejection::TooManyKeys => CliError::new(ErrorCode::TooLarge, text),
         CommandRejection::AboveWindow { .. } => CliError::new(ErrorCode::SessionWindow, text),
@@ -471,6 +502,18 @@ mod tests {
         let configuration = Configuration::new(members.collect());
         let responders: Vec<Member> = responding_ids.iter().map(|id| member(*id)).collect();
         RespondingVoters::from_joint_configuration(&configuration, &responders)
+    }
+
+    #[test]
+    fn port_of_a_gate_is_not_blamed_on_a_stopped_node() {
+        let hint_names_port = |address, node| {
+            let endpoint = raft_client::Endpoint::parse(address).unwrap();
+            let endpoint = raft_client::Endpoint { node, ..endpoint };
+            let error = connect_error(&[Attempt { endpoint, result: AttemptResult::Silent }]);
+            error.to_json().contains("a Redis or etcd port")
+        };
+        assert!(hint_names_port("a:6379", None) && hint_names_port("a:2379", None));
+        assert!(!hint_names_port("a:3111", None) && !hint_names_port("a:6379", NodeId::new(1)));
     }
 
     #[test]

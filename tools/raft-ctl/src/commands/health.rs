@@ -106,7 +106,7 @@ pub(crate) fn run(
     if let Some(age) = archive_age.filter(|_| !out.is_json()) {
         out.print_line(format!("age of the continuous backup: {}", output::format_duration(age)))?;
     }
-    print_reminders(&cluster, out)?;
+    print_reminders(&cluster, context, out)?;
     Ok(if is_healthy { Exit::Success } else { Exit::NegativeResult })
 }
 
@@ -117,9 +117,16 @@ pub(super) fn uses_tls(cluster: &ClusterStatus) -> bool {
 
 /// Prints reminders about settings that are easily forgotten. They may be intentional, so they
 /// aren't health issues.
-pub(super) fn print_reminders(cluster: &ClusterStatus, out: &mut Output) -> Result<(), CliError> {
+pub(super) fn print_reminders(
+    cluster: &ClusterStatus,
+    context: &Context,
+    out: &mut Output,
+) -> Result<(), CliError> {
     if out.is_json() {
         return Ok(());
+    }
+    if let Some(reminder) = cluster.describe_unlisted_members(context) {
+        out.print_wrapped(&styled(WARNING_STYLE, reminder), 0)?;
     }
     if let Some(level) = feature_level_cap(cluster) {
         let capped_nodes = cluster.nodes.iter().filter(|node| node.info.held_level.is_some());

@@ -47,7 +47,10 @@ pub(crate) fn run(
     out: &mut Output,
 ) -> Result<Exit, CliError> {
     // Only commands that use the nodes need a configuration.
-    let context = || Context::new(cli.global.clone()).map(|context| client_cache.attach(context));
+    let context = || match Context::new(cli.global.clone()) {
+        Ok(context) => Ok(client_cache.attach(context)),
+        Err(error) => Err(crate::tips::add_value_tip(error, &cli)),
+    };
     match &cli.command {
         Command::Get(args) if args.prefix => prefix::get(args, &context()?, out),
         Command::Get(args) => get::run(args, &context()?, out),

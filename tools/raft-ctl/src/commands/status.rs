@@ -145,7 +145,7 @@ fn print_status(
             health::MESSAGE_INDENT,
         )?;
     }
-    health::print_reminders(cluster, out)
+    health::print_reminders(cluster, context, out)
 }
 
 /// Renders the heading and the node table.

@@ -11,6 +11,7 @@ mod debian;
 mod escaped_keys;
 mod failures;
 mod inspection;
+mod mistakes;
 mod notices;
 mod offline;
 mod packages;

@@ -11,6 +11,7 @@ use raft_client::{
 };
 use raft_model::events::HealthCode;
 use raft_model::{Index, LogTime, MemberInfo, NodeId};
+use raft_ops::config::describe_unlisted_members;
 use raft_ops::metrics::quorum;
 use raft_wire::{PeerReport, StatusReply, StatusRole};
 
@@ -322,6 +323,11 @@ impl ClusterStatus {
         self.most_up_to_date().map_or(&[], |status| status.configuration.members())
     }
 
+    /// Says what to do about members that the configuration file doesn't list, if there are any.
+    pub fn describe_unlisted_members(&self, context: &Context) -> Option<String> {
+        describe_unlisted_members(context.config.as_ref()?, self.members())
+    }
+
     /// Whether the node is a member, as far as the leader knows. Without a leader, any node may be.
     pub fn may_be_member(&self, id: Option<NodeId>) -> bool {
         let (Some(id), Some(leader)) = (id, self.leader()) else { return true };
@@ -382,16 +388,17 @@ impl ClusterStatus {
         self.live_statuses().map(|status| status.commit).max()
     }
 
-    /// How far a node lags: the number of committed entries that it isn't known to hold or hasn't
-    /// applied yet, and the time that their timestamps span.
+    /// How far a node lags: the number of committed entries that it isn't known to have stored
+    /// or hasn't applied yet, and how much older its state is than the newest one.
     pub fn lag(&self, status: &StatusReply) -> (u64, Duration) {
         let commit = self.commit_index().unwrap_or_default();
         // A follower learns of a commit only with the next heartbeat. The leader knows sooner what
         // the follower holds.
         let matched =
             self.peer_report(Some(status.node.id)).map_or(Index::ZERO, |peer| peer.matched);
-        let replicated = matched.max(status.applied).max(status.commit);
-        let missing_entries = commit.0.saturating_sub(replicated.0);
+        // A node with a full disk still applies entries, from memory.
+        let stored = matched.max(status.applied.max(status.commit).min(status.durable));
+        let missing_entries = commit.0.saturating_sub(stored.0);
         let unapplied_entries = status.commit.0.saturating_sub(status.applied.0);
         let lag_entries = missing_entries.max(unapplied_entries);
         let newest_time =

@@ -1,5 +1,6 @@
 //! Loads the store from a snapshot file, and iterates over its keys.
 
+use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 
 use bytes::BytesMut;
@@ -18,7 +19,18 @@ const PAGE_BYTES: u32 = 1 << 20;
 
 /// Opens a snapshot file, reading only its header and footer.
 pub(super) fn open_snapshot(path: &Path) -> Result<SnapshotFile<RealDisk>, CliError> {
+    reject_pipe(path)?;
     SnapshotFile::open(&RealDisk, path)?.map_err(|error| corruption_error(path, &error))
+}
+
+/// A pipe has the size 0, so it would look like a truncated snapshot.
+pub(super) fn reject_pipe(path: &Path) -> Result<(), CliError> {
+    let is_pipe = path.metadata().map_or(path == Path::new("-"), |file| file.file_type().is_fifo());
+    if is_pipe {
+        let message = "a snapshot can't be read from a pipe, because it is read from both ends";
+        return Err(CliError::new(ErrorCode::LocalIo, message).hint("save it to a file first"));
+    }
+    Ok(())
 }
 
 pub(in crate::commands) fn load_store(path: &Path) -> Result<Machine, CliError> {
