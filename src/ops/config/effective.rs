@@ -60,6 +60,10 @@ impl IniWriter<'_> {
                 let origin = self.describe_origin(origin);
                 self.push_line(&format!("; {origin}"));
             }
+            // Setting this key turns off the longer snapshot intervals, even with its default value.
+            if key.name == "MinLogSize" && !self.loaded.has_explicit_min_log_size() {
+                self.text.push_str("; ");
+            }
             self.write_entry(key.name, &value);
         }
     }

@@ -1,20 +1,18 @@
-//! Compares `MaxMemory` with the memory of the host on which a node starts.
-
-use std::fs;
+//! Compares `MaxMemory` with the memory of the host or cgroup in which a node starts.
 
 use super::diagnostics::{Diagnostic, Severity};
 use super::load::LoadedConfig;
 use super::values::format_size;
-use crate::proc_memory::parse_proc_size;
+use crate::proc_memory::total_memory;
 
 impl LoadedConfig {
-    /// Returns a warning if the host runs out of memory before a node reaches its limit.
+    /// Returns a warning if memory runs out before a node reaches its limit.
     pub(super) fn host_memory_warning(&self) -> Option<Diagnostic> {
         let limit = self.max_memory?;
-        let total = parse_proc_size(&fs::read_to_string("/proc/meminfo").ok()?, "MemTotal:")?;
+        let total = total_memory()?;
         let message = format!(
-            "MaxMemory = {}: this host has only {}MiB, so the kernel would kill the node before it \
-             rejects writes; lower the value, or leave the key out",
+            "MaxMemory = {}: this host or cgroup has only {}MiB, so the node would run out of \
+             memory before it rejects writes; lower the value, or leave the key out",
             format_size(limit),
             total >> 20
         );

@@ -100,7 +100,7 @@ pub(super) const STORAGE_KEYS: &[KeySpec<StorageSection>] = &[
         },
         doc: "The node's [memory limit](limits.md#memory). Set it if other programs on the host \
               need much memory. With `raft --all`, the default is divided among the nodes. \
-              A value above the host's memory causes a warning.",
+              A value above the host's or cgroup's memory causes a warning.",
     },
 ];
 

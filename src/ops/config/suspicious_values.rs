@@ -86,7 +86,7 @@ impl LoadedConfig {
     /// - the nodes keep their data in memory, or
     /// - the value is the name of a cluster that the node is joining.
     ///
-    /// This also warns if `MaxMemory` exceeds the host's memory.
+    /// This also warns if `MaxMemory` exceeds the host's or cgroup's memory.
     ///
     /// Clients of the cluster don't need to call this.
     ///

@@ -121,10 +121,15 @@ impl Driver {
         self.replica.replay_progress()
     }
 
-    /// The number of unapplied committed entries, and the log time since the last applied entry.
+    /// The number of committed entries that aren't applied or aren't stored, and the log time since
+    /// the last applied entry.
     #[must_use]
     pub fn apply_lag(&self) -> (u64, Duration) {
-        self.replica.apply_lag(&self.consensus)
+        let (unapplied, lag_time) = self.replica.apply_lag(&self.consensus);
+        // A node with a full disk still applies entries, from memory.
+        let applied = self.replica.common_state().applied().index;
+        let unstored = applied.0.saturating_sub(self.consensus.raft().durable_index().0);
+        (unapplied + unstored, lag_time)
     }
 
     #[must_use]

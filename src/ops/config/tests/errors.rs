@@ -548,7 +548,7 @@ fn number_that_probably_lacks_its_unit_causes_a_warning() {
 fn max_memory_above_the_host_causes_a_warning_at_startup() {
     let text = |size| three_node_ini(&format!("[Storage]\nMaxMemory = {size}"));
     let warning = check_start(&text("64TiB"), Some("A"), &[]).unwrap();
-    let expected = "raft.ini:2:13: warning: MaxMemory = 64TiB: this host has only ";
+    let expected = "raft.ini:2:13: warning: MaxMemory = 64TiB: this host or cgroup has only ";
     assert!(warning.starts_with(expected), "{warning}");
     assert_eq!(check_start(&text("64MiB"), Some("A"), &[]).unwrap(), "");
     assert_eq!(load_warnings(&text("64TiB")), "", "a client's host is irrelevant");

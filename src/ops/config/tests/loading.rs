@@ -293,6 +293,7 @@ fn min_log_size_is_explicit_even_with_its_default_value() {
     for (section, is_explicit) in [("", false), ("[Snapshot]\nMinLogSize = 64MiB", true)] {
         let loaded = load(&format!("{SHIPPED_INI}{section}")).unwrap();
         assert_eq!(loaded.has_explicit_min_log_size(), is_explicit);
+        assert_eq!(load(&loaded.effective()).unwrap().has_explicit_min_log_size(), is_explicit);
     }
 }
 
@@ -329,7 +330,7 @@ fn effective_config_reports_value_origins() {
     let effective = loaded.effective();
     for expected in [
         "[Cluster]\nDebug = False\n; etc/raft.ini:2\nName = 5%%\nAutoJoin = False\nFormCluster = True\nElectionTimeout = 500ms\n",
-        "\nMinLogSize = 64MiB\n; environment RAFT_SNAPSHOT_LOGRATIO\nLogRatio = 8\n",
+        "\n; MinLogSize = 64MiB\n; environment RAFT_SNAPSHOT_LOGRATIO\nLogRatio = 8\n",
         "\n; --set Client.RequestTimeout=250\nRequestTimeout = 250ms\n",
         "\n[Node.A]\nLabel = A\nId = 1\n; etc/raft.ini:8\nHost = 127.0.0.1\n; --port 4000\nPort = \
          4000\nRole = voter\n",

@@ -9,7 +9,7 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 
 use raft_test_cluster::harness::{
-    Cluster, ClusterSpec, WAIT_TIMEOUT, node_label, repo_path, wait_for, wait_until,
+    Cluster, ClusterSpec, TestVolume, WAIT_TIMEOUT, node_label, repo_path, wait_for, wait_until,
 };
 
 use crate::membership::auto_join::{AUTO_JOIN, kill_and_wipe};
@@ -129,6 +129,29 @@ fn restarted_node_reports_replay_progress_until_ready() {
     monitored.start_node(2);
     monitored.wait_until_ready(1);
     assert_eq!(monitored.get_ok(1, "/livez"), "the node works\n");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn node_with_full_disk_counts_unstored_entries_as_behind() {
+    let cluster = Cluster::new(&ClusterSpec::DEFAULT);
+    let volume = TestVolume::mount_tmpfs(&cluster.data_directory(1), 96);
+    let http_ports = cluster.ids().map(|_| cluster.allocate_port()).collect();
+    let mut monitored = MonitoredCluster { http_ports, cluster };
+    monitored.cluster.ids().for_each(|id| monitored.start_node(id));
+    monitored.wait_until_ready(1);
+    monitored.cluster.fill_volume(&volume);
+    let mut client = monitored.cluster.client();
+    wait_until("node 1 to apply ten entries that it can't store", || {
+        client.put_until_acked("greeting", "hello");
+        monitored.cluster.status(1).is_some_and(|status| status.applied.0 >= status.durable.0 + 10)
+    });
+    let behind =
+        || sample_value(&monitored.get_ok(1, "/metrics"), "raft_behind_entries{node=\"1\"}");
+    assert!(behind() >= 10.0);
+    volume.release_space();
+    wait_until("node 1 to catch up", || behind() == 0.0);
+    monitored.cluster.node(1).kill();
 }
 
 #[test]
