@@ -188,10 +188,12 @@ impl CliArgs {
             Ok(metadata) => metadata.file_type().is_fifo(),
             Err(_) => path == Path::new("-"),
         };
+        // A program can fill a named pipe again for each reader.
+        let is_unnamed_pipe = |path: &Path| is_pipe(path) && path.canonicalize().is_err();
         let has_children = (self.all || self.gate) && !self.check_config;
         if self.restore.as_deref().is_some_and(is_pipe) {
             Some("--restore needs a file, not a pipe: the snapshot is read more than once")
-        } else if has_children && self.config.as_deref().is_some_and(is_pipe) {
+        } else if has_children && self.config.as_deref().is_some_and(is_unnamed_pipe) {
             Some("with --all or --gate, --config needs a file, not a pipe: each process reads it")
         } else {
             None

@@ -55,9 +55,6 @@ impl Endpoint {
         if host.len() > MAX_HOST_BYTES || !host.bytes().all(is_host_byte) {
             return Err(invalid("the host is neither a name nor an address"));
         }
-        if is_mistyped_ipv4(host) {
-            return Err(invalid("an IPv4 address has four numbers in 0..255"));
-        }
         let is_numeric = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
         let port = port.parse::<u16>().ok().filter(|port| is_numeric && *port > 0);
         let port = port.ok_or_else(|| invalid("the port is not a number in 1..65535"))?;
@@ -90,14 +87,6 @@ fn other_notation(text: &str) -> Option<&'static str> {
     })
 }
 
-/// A resolver would take `10.0.1` for `10.0.0.1`, and look `10.0.0.256` up as a name.
-fn is_mistyped_ipv4(host: &str) -> bool {
-    let parts: Vec<&str> = host.split('.').collect();
-    parts.len() > 2
-        && host.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.')
-        && (parts.len() != 4 || parts.iter().any(|part| part.parse::<u8>().is_err()))
-}
-
 /// The maximum length of a host name.
 const MAX_HOST_BYTES: usize = 253;
 
@@ -121,6 +110,7 @@ mod tests {
             ("db-1.example.org:1", "db-1.example.org", 1),
             ("[fe80::1]:65535", "fe80::1", 65535),
             ("127.1:3111", "127.1", 3111),
+            ("10.0.1:3111", "10.0.1", 3111),
             (" localhost:3111 ", "localhost", 3111),
         ] {
             let address = Endpoint::parse(text).unwrap().address;
@@ -148,9 +138,6 @@ mod tests {
             ("A=a:3111", "a label"),
             ("a:1 b:2", "several addresses"),
             ("a:1;b:2", "several addresses"),
-            ("10.0.1:3111", "four numbers"),
-            ("10.0.0.256:3111", "four numbers"),
-            ("10.0..1:3111", "four numbers"),
             ("a b:1", "neither"),
         ] {
             let error = Endpoint::parse(text).unwrap_err().to_string();

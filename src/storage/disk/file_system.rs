@@ -24,6 +24,8 @@ impl FileSystemType {
     pub(super) const BTRFS: FileSystemType = FileSystemType(0x9123_683e);
     /// Also ext2 and ext3.
     pub(super) const EXT4: FileSystemType = FileSystemType(0xef53);
+    /// Also virtiofs, with which virtual machines share folders.
+    const FUSE: FileSystemType = FileSystemType(0x6573_5546);
     pub(super) const OVERLAY: FileSystemType = FileSystemType(0x794c_7630);
     pub(super) const XFS: FileSystemType = FileSystemType(0x5846_5342);
 
@@ -36,12 +38,19 @@ impl FileSystemType {
         Ok(FileSystemType(rustix::fs::fstatfs(file)?.f_type as u32))
     }
 
-    /// The first unsupported file system in a data directory, whose parts may be separate volumes.
+    /// The worst unsupported file system in a data directory, whose parts may be separate volumes.
     #[must_use]
     pub fn find_unsupported(directory: &Path) -> Option<FileSystemType> {
         let DirectoryLayout { root, log, snapshots, .. } = DirectoryLayout::new(directory);
         let types = [log, root, snapshots].map(|path| FileSystemType::of(&path));
-        types.into_iter().flatten().find(|file_system| file_system.warning().is_some())
+        let unsupported = types.into_iter().flatten().filter(|kind| kind.warning().is_some());
+        unsupported.min_by_key(|kind| kind.depends_on_backing())
+    }
+
+    /// Whether this type only passes files on, so that its safety depends on what is behind it.
+    #[must_use]
+    pub fn depends_on_backing(self) -> bool {
+        [FileSystemType::OVERLAY, FileSystemType::FUSE].contains(&self)
     }
 
     /// Why a node can't rely on this file system, if it can't.
@@ -59,8 +68,7 @@ impl FileSystemType {
             FileSystemType(0x8584_58f6) => ("ramfs", IN_MEMORY_REASON),
             FileSystemType(0x0102_1994) => ("tmpfs", IN_MEMORY_REASON),
             FileSystemType::OVERLAY => ("overlayfs", OVERLAY_REASON),
-            // Also virtiofs, with which virtual machines share folders.
-            FileSystemType(0x6573_5546) => ("FUSE", FUSE_REASON),
+            FileSystemType::FUSE => ("FUSE", FUSE_REASON),
             _ => return None,
         };
         Some(format!("{name} isn't supported: {reason}"))

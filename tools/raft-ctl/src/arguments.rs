@@ -40,8 +40,7 @@ const MAX_REWRITES: usize = 3;
 /// Parses the arguments, the first of which is the program's name.
 pub(crate) fn parse(args: Vec<OsString>) -> Result<ParsedArgs, clap::Error> {
     let (args, result) = normalize(args);
-    let shows_help = result.as_ref().is_err_and(|error| error.kind() == ErrorKind::DisplayHelp);
-    misread_options::check(&args, shows_help)?;
+    misread_options::check(&args, result.as_ref().err().map(clap::Error::kind))?;
     result.map_err(|error| match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
             let result = help_command().try_get_matches_from(&args);

@@ -13,9 +13,9 @@ const VALUE_TIP: &str = "write -- before an argument that starts with a hyphen, 
 
 const HOST_TIP: &str = "-h shows the help; name a node with --endpoints HOST:PORT";
 
-/// Checks the arguments, the first of which is the program's name. `shows_help` says whether clap
-/// has found a request for help in them.
-pub(crate) fn check(args: &[OsString], shows_help: bool) -> Result<(), clap::Error> {
+/// Checks the arguments, the first of which is the program's name. `error` is what clap has found
+/// in them.
+pub(crate) fn check(args: &[OsString], error: Option<ErrorKind>) -> Result<(), clap::Error> {
     let word = |index: usize| args.get(index).map(|arg| arg.to_string_lossy()).unwrap_or_default();
     let misread = |index, tip| {
         let message = format!(
@@ -27,10 +27,11 @@ pub(crate) fn check(args: &[OsString], shows_help: bool) -> Result<(), clap::Err
     let mut indexes = (1..args.len()).take_while(|index| args[*index] != "--");
     if let Some(index) = indexes.find(|index| is_option_with_space(&word(*index)))
         && expects_value(&args[..index])
+        && (error.is_some() || expects_value(args))
     {
         return misread(index, VALUE_TIP);
     }
-    if !shows_help {
+    if error != Some(ErrorKind::DisplayHelp) {
         return Ok(());
     }
     let indexes: Vec<usize> = (0..args.len()).collect();

@@ -71,6 +71,9 @@ pub fn run(command: &CheckCommand, out: &mut Output) -> Result<Exit, CliError> {
     progress.clear();
     let (preallocates, histograms) = result.map_err(io_error)?;
     let report = build_report(dir, free_bytes, (file_system, preallocates), &histograms);
+    if let Some(warning) = file_system.warning().filter(|_| file_system.depends_on_backing()) {
+        output::print_note(&format!("{} {warning}", styled(output::WARNING_STYLE, "warning:")));
+    }
     if out.is_json() {
         out.print_json(&report)?
     } else {
@@ -128,7 +131,8 @@ fn build_report<'a>(
     (file_system, preallocates): (FileSystemType, bool),
     histograms: &[Histogram<u64>],
 ) -> DiskReport<'a> {
-    let mut reasons = Vec::from_iter(file_system.warning());
+    let mut reasons =
+        Vec::from_iter(file_system.warning().filter(|_| !file_system.depends_on_backing()));
     if !preallocates {
         reasons.push(
             "the file system doesn't preallocate space: a full disk would kill the node in the \
@@ -230,19 +234,15 @@ mod tests {
                 &histograms,
             )
         };
-        for (fs_magic, name) in [
-            (0x9123_683e, "btrfs"),
-            (0x2fc1_2fc1, "ZFS"),
-            (0x6969, "NFS"),
-            (0x794c_7630, "overlayfs"),
-            (0x6573_5546, "FUSE"),
-        ] {
+        for (fs_magic, name) in [(0x9123_683e, "btrfs"), (0x2fc1_2fc1, "ZFS"), (0x6969, "NFS")] {
             let report = report_for(fs_magic);
             assert!(!report.fit && report.reasons[0].starts_with(name), "{:?}", report.reasons);
         }
         let ext4 = 0xef53;
         let xfs = 0x5846_5342;
-        for fs_magic in [ext4, xfs] {
+        let (overlayfs, fuse) = (0x794c_7630, 0x6573_5546);
+        assert!([overlayfs, fuse].iter().all(|magic| FileSystemType(*magic).warning().is_some()));
+        for fs_magic in [ext4, xfs, overlayfs, fuse] {
             assert!(report_for(fs_magic).fit);
         }
     }

@@ -66,8 +66,9 @@ pub fn run(args: &BenchArgs, context: &Context, out: &mut Output) -> Result<Exit
         ));
     }
     if [&args.histogram, &args.plot].into_iter().flatten().any(|path| path == Path::new("-")) {
-        return Err(CliError::usage("--histogram and --plot need a file, not -")
-            .hint("standard output has the report; /dev/stdout adds the file to it"));
+        output::print_note(
+            "note: this writes a file named -; for standard output, use /dev/stdout",
+        );
     }
     let plan = BenchPlan::new(args, context.consistency(), context.timeout())?;
     let cluster = TargetCluster::discover(&plan, context)?;

@@ -38,6 +38,8 @@ const WRONG_PORT_HINT: &str = "use a node's Port from raft.ini (such as 3111), n
 /// The default ports of Redis, Sentinel and etcd, which `raft-gate` uses too.
 const GATE_PORTS: [u16; 3] = [6379, 26379, 2379];
 
+const IPV4_HINT: &str = "check the host: an IPv4 address has four numbers in 0..255";
+
 const CONNECTION_LIMIT_HINT: &str = "MaxConnections in raft.ini sets the limit";
 
 const RETRY_HINT: &str = "try again; nothing was written";
@@ -77,6 +79,9 @@ fn connect_error(attempts: &[Attempt]) -> CliError {
     };
     let error = CliError::new(ErrorCode::CannotConnect, message);
     let error = if attempts.len() > 1 { error.details(format_attempts(attempts)) } else { error };
+    if has_mistyped_ipv4(attempts) {
+        return error.hint(format!("{IPV4_HINT}; nothing was written"));
+    }
     if has_lookup_failure(attempts) {
         return error.hint(format!("{DNS_HINT}; nothing was written"));
     }
@@ -87,6 +92,14 @@ fn connect_error(attempts: &[Attempt]) -> CliError {
     error.hint(format!(
         "start raft on {pronoun}, or see --config and --endpoints; nothing was written"
     ))
+}
+
+/// A resolver takes `10.0.1` for `10.0.0.1`, and looks `10.0.0.256` up as a name.
+fn has_mistyped_ipv4(attempts: &[Attempt]) -> bool {
+    attempts.iter().map(|attempt| &attempt.endpoint.address.host).any(|host| {
+        host.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.')
+            && host.parse::<std::net::Ipv4Addr>().is_err()
+    })
 }
 
 /// Whether all attempts went to the port of a gate. The addresses in raft.ini are those of nodes.
@@ -117,6 +130,8 @@ pub fn unreachable_hint<'a>(errors: impl Iterator<Item = &'a ClientError>) -> &'
         AUTH_HINT
     } else if has_rejection(HelloRejection::TOO_MANY) {
         CONNECTION_LIMIT_HINT
+    } else if errors.iter().any(|error| has_mistyped_ipv4(error.attempts())) {
+        IPV4_HINT
     } else if errors.iter().any(|error| has_lookup_failure(error.attempts())) {
         DNS_HINT
     } else if has_rejection(HelloRejection::PROTOCOL)
@@ -502,6 +517,17 @@ mod tests {
         let configuration = Configuration::new(members.collect());
         let responders: Vec<Member> = responding_ids.iter().map(|id| member(*id)).collect();
         RespondingVoters::from_joint_configuration(&configuration, &responders)
+    }
+
+    #[test]
+    fn unusual_ipv4_address_gets_a_hint_if_connecting_fails() {
+        for (address, has_hint) in
+            [("10.0.1:1", true), ("10.0.0.256:1", true), ("10.0.0.1:1", false), ("db1:1", false)]
+        {
+            let endpoint = raft_client::Endpoint::parse(address).unwrap();
+            let error = connect_error(&[Attempt { endpoint, result: AttemptResult::Silent }]);
+            assert_eq!(error.to_json().contains("four numbers"), has_hint, "{address}");
+        }
     }
 
     #[test]

@@ -25,6 +25,10 @@ fn value_that_looks_like_an_option_is_an_error_and_works_after_two_hyphens() {
     }
     cluster.run(&["del", "-h db1", "--json"]).expect_code(2).expect_stdout("\"code\":\"usage\"");
     cluster.run(&["put", "k", "-5"]).expect_code(0);
+    // The option is valid despite its space, and the value follows.
+    let endpoint = format!("-e 127.0.1:{}", cluster.port);
+    raft_ctl(&["put", "k", &endpoint, "v"], b"").expect_code(0);
+    assert_eq!(cluster.run_ok("get k --raw"), "v");
     for line in ["-h", "-help", "-h put", "put -h", "put --help", "put k v -h", "get k --help"] {
         cluster.run_line(line).expect_code(0).expect_stdout("Usage:");
     }
@@ -52,7 +56,6 @@ fn options_of_other_programs_get_a_tip() {
         ("-c - get k", "-c /dev/stdin"),
         ("bench get -n 1000", "use --requests"),
         ("bench put -c 50", "use --clients"),
-        ("bench put --plot -", "need a file"),
         ("scan -n 10", "use --limit"),
     ] {
         run(line).expect_code(2).expect_stderr(tip);
@@ -91,11 +94,13 @@ fn pipes_are_named_where_they_do_not_work() {
     }
     let cluster = FakeCluster::start(NodeBehavior::Healthy);
     let shell = |script: &str| cluster.run_with_input(&["shell"], script.as_bytes());
-    shell("put cat '|'\nput \\> a>b\nget cat\n").expect_code(0).expect_stdout("\n|\n");
-    for script in ["del k | cat\n", "del k > cat", "del 'k' < cat\n"] {
-        shell(script).expect_code(2).expect_stderr("no pipes or redirections");
+    for operator in ["|", "<", ">", ">>"] {
+        let output = shell(&format!("put k {operator}\n")).expect_code(0);
+        assert!(!output.stderr.contains("pipes"), "{output:?}");
+        assert_eq!(cluster.run_ok("get k --raw"), operator);
+        let script = format!("put k v {operator} file\n");
+        shell(&script).expect_code(2).expect_stderr("no pipes or redirections");
     }
-    assert_eq!(cluster.run_ok("get cat"), "|\n");
     cluster.run_with_input(&["put", "n", "-"], b"5\n").expect_code(0);
     cluster.run_line("incr n").expect_stderr("ends with a newline");
 }

@@ -98,7 +98,13 @@ impl Shell {
         argv.extend(args.into_iter().skip_while(|arg| arg == "raft-ctl"));
         let parsed = match crate::arguments::parse(argv.clone()) {
             Ok(parsed) => parsed,
-            Err(error) => return crate::report_parse_error(&error, &argv),
+            Err(error) => {
+                let exit = crate::report_parse_error(&error, &argv);
+                if error.use_stderr() && argv.iter().any(is_posix_operator) {
+                    output::print_note("note: this shell has no pipes or redirections");
+                }
+                return exit;
+            }
         };
         let format = parsed.cli.global.format();
         let result = match &parsed.cli.command {
@@ -158,6 +164,11 @@ impl Shell {
         }
         Ok(child::exit_from_status(status))
     }
+}
+
+/// Whether a POSIX shell would take the word for a pipe or a redirection.
+fn is_posix_operator(word: &OsString) -> bool {
+    ["|", "<", ">", ">>"].iter().any(|operator| word == operator)
 }
 
 fn is_exit_command(args: &[OsString]) -> bool {

@@ -18,7 +18,7 @@ use raft_ctl_core::signals;
 use raft_state::kv::MAX_COMMAND_BYTES;
 use signal_hook::consts::SIGINT;
 
-use super::splitter::{SplitError, WordSplitter};
+use super::splitter::WordSplitter;
 use super::{EXIT_INTERRUPTED, Shell, is_exit_command, spawn_error};
 
 /// Runs commands until one fails, or all of them with --keep-going, and returns the exit code of
@@ -117,15 +117,9 @@ impl<R: BufRead> CommandReader<R> {
                 is_complete = line.is_empty() || splitter.feed_line(text);
                 self.lines_read += u64::from(!line.is_empty());
             }
-            let words = splitter.finish().map_err(|error| {
-                let message = match error {
-                    SplitError::OpenQuote => format!("a quote in line {first_line} isn't closed"),
-                    SplitError::Operator(operator) => format!(
-                        "line {first_line} has {operator}, but this shell has no pipes or \
-                         redirections; write '{operator}' if it is a key or a value"
-                    ),
-                };
-                CliError::usage(message).hint("this command wasn't run")
+            let words = splitter.finish().ok_or_else(|| {
+                CliError::usage(format!("a quote in line {first_line} isn't closed"))
+                    .hint("this command wasn't run")
             })?;
             if !words.is_empty() {
                 return Ok(Some((first_line, words)));

@@ -9,21 +9,7 @@ use std::os::unix::ffi::OsStringExt;
 pub(super) struct WordSplitter {
     words: Vec<OsString>,
     current_word: Option<Vec<u8>>,
-    /// Whether the current word has a quote or an escape.
-    is_word_quoted: bool,
-    /// The first unquoted word that would be a pipe or a redirection in a POSIX shell.
-    operator: Option<&'static str>,
     state: LexState,
-}
-
-const OPERATORS: [&str; 4] = ["|", "<", ">", ">>"];
-
-/// Why a command can't be run.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum SplitError {
-    OpenQuote,
-    /// A pipe or a redirection, which `del` would otherwise take for a key.
-    Operator(&'static str),
 }
 
 /// The context in which the next byte is interpreted.
@@ -60,7 +46,6 @@ impl WordSplitter {
                         if self.state == LexState::DoubleQuoted && !b"$`\"\\".contains(&next) {
                             self.push(b'\\');
                         }
-                        self.is_word_quoted = true;
                         self.push(next);
                     }
                     None => self.push(b'\\'),
@@ -68,7 +53,6 @@ impl WordSplitter {
                 (LexState::Unquoted, b'\'' | b'"') => {
                     self.state =
                         if byte == b'"' { LexState::DoubleQuoted } else { LexState::SingleQuoted };
-                    self.is_word_quoted = true;
                     // Even '' is a word.
                     self.current_word.get_or_insert_default();
                 }
@@ -82,14 +66,10 @@ impl WordSplitter {
         false
     }
 
-    /// Returns the words after the last line was fed.
-    pub(super) fn finish(mut self) -> Result<Vec<OsString>, SplitError> {
+    /// Returns the words after the last line was fed, or `None` if a quote isn't closed.
+    pub(super) fn finish(mut self) -> Option<Vec<OsString>> {
         self.finish_word();
-        match (self.state, self.operator) {
-            (LexState::SingleQuoted | LexState::DoubleQuoted, _) => Err(SplitError::OpenQuote),
-            (_, Some(operator)) => Err(SplitError::Operator(operator)),
-            (_, None) => Ok(self.words),
-        }
+        matches!(self.state, LexState::Unquoted | LexState::Comment).then_some(self.words)
     }
 
     fn push(&mut self, byte: u8) {
@@ -97,10 +77,6 @@ impl WordSplitter {
     }
 
     fn finish_word(&mut self) {
-        if !std::mem::take(&mut self.is_word_quoted) {
-            let is_word = |text: &&str| self.current_word.as_deref() == Some(text.as_bytes());
-            self.operator = self.operator.or(OPERATORS.into_iter().find(is_word));
-        }
         self.words.extend(self.current_word.take().map(OsString::from_vec));
     }
 }
@@ -132,7 +108,7 @@ mod tests {
     fn split_words(text: &str) -> Option<Vec<String>> {
         let mut splitter = WordSplitter::default();
         text.split_inclusive('\n').any(|line| splitter.feed_line(line.as_bytes()));
-        Some(splitter.finish().ok()?.into_iter().map(|word| word.into_string().unwrap()).collect())
+        Some(splitter.finish()?.into_iter().map(|word| word.into_string().unwrap()).collect())
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant, SystemTime};
 use rusty_s3::Credentials;
 
 use super::credential_process;
-use super::profile::{Profile, Section};
+use super::profile::Profile;
 use super::settings::{EnvLookup, new_credentials};
 use crate::error::CliError;
 
@@ -40,15 +40,17 @@ impl CredentialProvider {
                  keys or a credential_process",
             )
         };
-        let (profile, cached) =
-            match static_keys(get_env, "the environment").map_err(usage_error)? {
-                Some(credentials) => (None, CachedCredentials { credentials, renew_at: None }),
-                None => {
-                    let profile = Profile::from_env(get_env);
-                    let cached = load(&profile).map_err(usage_error)?;
-                    (Some(profile), cached)
-                }
-            };
+        let (profile, cached) = match static_keys(get_env) {
+            Some(credentials) => (None, CachedCredentials { credentials, renew_at: None }),
+            None => {
+                let profile = Profile::from_env(get_env);
+                let partial_keys = get_env("AWS_ACCESS_KEY_ID")
+                    .map(|_| "the environment has an access key id, but no secret key".to_owned());
+                let cached =
+                    load(&profile).map_err(|cause| usage_error(cause).details(partial_keys))?;
+                (Some(profile), cached)
+            }
+        };
         Ok(CredentialProvider { profile, cached: cached.into(), last_renewal: Mutex::default() })
     }
 
@@ -98,13 +100,9 @@ impl CredentialProvider {
     }
 }
 
-/// Fails if there is a key id without its secret.
-fn static_keys(lookup: EnvLookup<'_>, place: &str) -> Result<Option<Credentials>, String> {
-    let Some(key_id) = lookup("AWS_ACCESS_KEY_ID") else { return Ok(None) };
-    let secret = lookup("AWS_SECRET_ACCESS_KEY");
-    let secret =
-        secret.ok_or_else(|| format!("{place} has an access key id, but no secret key"))?;
-    Ok(Some(new_credentials(key_id, secret, lookup("AWS_SESSION_TOKEN"))))
+fn static_keys(lookup: EnvLookup<'_>) -> Option<Credentials> {
+    let (key_id, secret) = lookup("AWS_ACCESS_KEY_ID").zip(lookup("AWS_SECRET_ACCESS_KEY"))?;
+    Some(new_credentials(key_id, secret, lookup("AWS_SESSION_TOKEN")))
 }
 
 /// Like botocore, tries the credentials file, the `credential_process`, and the config file.
@@ -114,14 +112,15 @@ fn load(profile: &Profile) -> Result<CachedCredentials, String> {
     if settings.get("role_arn").is_some() {
         return Err(format!("{place} has a role_arn, which isn't supported"));
     }
-    let keys_in =
-        |section: &Section| static_keys(&|name| section.get(&name.to_lowercase()).cloned(), &place);
-    let credentials = match (keys_in(&settings.credentials)?, settings.get("credential_process")) {
+    let file_keys = static_keys(&|name| settings.credentials.get(&name.to_lowercase()).cloned());
+    let credentials = match (file_keys, settings.get("credential_process")) {
         (Some(credentials), _) => credentials,
         (None, Some(command)) => return load_from_process(&command),
-        (None, None) => keys_in(&settings.config)?.ok_or_else(|| {
-            settings.read_error.clone().unwrap_or(format!("{place} is missing or has no keys"))
-        })?,
+        (None, None) => {
+            static_keys(&|name| settings.get(&name.to_lowercase())).ok_or_else(|| {
+                settings.read_error.clone().unwrap_or(format!("{place} is missing or has no keys"))
+            })?
+        }
     };
     Ok(CachedCredentials { credentials, renew_at: Some(Instant::now() + RELOAD_INTERVAL) })
 }
@@ -155,7 +154,7 @@ mod tests {
         };
         match CredentialProvider::from_env(&get_env) {
             Ok(provider) => provider.lock_cached().credentials.key().to_owned(),
-            Err(error) => error.summary(),
+            Err(error) => error.to_json(),
         }
     }
 
@@ -169,7 +168,8 @@ mod tests {
         assert_eq!(key_id(&[], &keys("file"), &config), "file");
         assert_eq!(key_id(&[], "", &config), "process");
         assert_eq!(key_id(&[], "", &keys("config")), "config");
-        let error = key_id(&variables[..1], &keys("file"), "");
+        assert_eq!(key_id(&variables[..1], &keys("file"), ""), "file");
+        let error = key_id(&variables[..1], "", "");
         assert!(error.contains("the environment has an access key id, but no secret"), "{error}");
     }
 }

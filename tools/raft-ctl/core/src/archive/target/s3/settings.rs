@@ -59,13 +59,15 @@ fn configured_endpoint(
     get_env: EnvLookup<'_>,
     profile: &ProfileSettings,
 ) -> Result<Option<String>, String> {
+    let env_url = get_env("AWS_ENDPOINT_URL_S3").or_else(|| get_env("AWS_ENDPOINT_URL"));
+    // Unlike in botocore, a profile can't overrule the environment: there is no --endpoint-url.
     let is_ignored = get_env("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS")
-        .or_else(|| profile.get("ignore_configured_endpoint_urls"));
+        .or_else(|| profile.get("ignore_configured_endpoint_urls").filter(|_| env_url.is_none()));
     if is_ignored.is_some_and(|value| value.eq_ignore_ascii_case("true")) {
         return Ok(None);
     }
-    if let Some(url) = get_env("AWS_ENDPOINT_URL_S3").or_else(|| get_env("AWS_ENDPOINT_URL")) {
-        return Ok(Some(url));
+    if env_url.is_some() {
+        return Ok(env_url);
     }
     if let (Some(name), None) = (profile.get("services"), &profile.services) {
         return Err(format!("the config file has no section [services {}]", name.escape_debug()));
@@ -149,12 +151,15 @@ pub(super) fn load_trusted_certificates(
     let bundle_path = get_env("AWS_CA_BUNDLE").or_else(|| profile.get("ca_bundle"));
     let Some(bundle_path) = bundle_path else { return Ok(trusted_certs) };
     let bundle = rustls_native_certs::load_certs_from_paths(Some(Path::new(&bundle_path)), None);
-    if bundle.certs.is_empty() {
+    if bundle.certs.is_empty() && get_env("AWS_CA_BUNDLE").is_none() {
+        // The profile is shared with other programs, and this endpoint may not need the bundle.
+        let note =
+            format!("warning: no certificate can be read from the ca_bundle {bundle_path:?}");
+        crate::output::print_note(&note);
+    } else if bundle.certs.is_empty() {
         return Err(CliError::usage(format!("no certificate can be read from {bundle_path}"))
             .details(bundle.errors.first().map(ToString::to_string))
-            .hint(
-                "set AWS_CA_BUNDLE, or the profile's ca_bundle, to a file with certificates in PEM",
-            ));
+            .hint("set AWS_CA_BUNDLE to a file with certificates in PEM"));
     }
     trusted_certs.extend(bundle.certs);
     Ok(trusted_certs)
@@ -235,6 +240,7 @@ mod tests {
             (&[profile("missing"), global], "http://global/b/"),
             (&[global, ("AWS_ENDPOINT_URL_S3", "http://s3")], "http://s3/b/"),
             (&[profile("ignoring")], AWS_URL),
+            (&[profile("ignoring"), global], "http://global/b/"),
             (&[global, ("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "true")], AWS_URL),
             (
                 &[profile("ignoring"), ("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "false")],
@@ -243,6 +249,14 @@ mod tests {
         ] {
             assert_eq!(resolve_with_config(config, variables), expected, "{variables:?}");
         }
+    }
+
+    #[test]
+    fn unreadable_bundle_is_an_error_only_in_the_environment() {
+        let mut profile = ProfileSettings::default();
+        profile.config.insert("ca_bundle".to_owned(), "/dev/null".to_owned());
+        assert!(load_trusted_certificates(&|_| None, &profile).is_ok());
+        assert!(load_trusted_certificates(&|_| Some("/dev/null".to_owned()), &profile).is_err());
     }
 
     #[test]
