@@ -1,8 +1,12 @@
 //! Announces when the cluster started by `--all` or `--single` is ready to serve requests.
 
+use std::collections::BTreeSet;
+
 use log::Level;
 use raft_model::events::{SupervisorLogEvent, log_event};
+use raft_ops::config::StorageClass;
 use raft_ops::daemon::LogFormat;
+use raft_storage::FileSystemType;
 
 use super::Supervisor;
 use super::events::SupervisorEvent;
@@ -42,7 +46,7 @@ impl Supervisor<'_> {
                 log_event!(SupervisorLogEvent::ClusterServes; nodes = node_count, leader)
             }
             (Readiness::Ready { node_count, leader, unlisted_members }, LogFormat::Text) => {
-                if let Some(warning) = unlisted_members {
+                for warning in self.file_system_warnings().into_iter().chain(unlisted_members) {
                     self.log
                         .queue()
                         .print_with_level(Level::Warn, &format!("warning: {warning}\n"));
@@ -59,6 +63,16 @@ impl Supervisor<'_> {
                 self.log.print(&format!("no leader yet: {reason}\n"))
             }
         }
+    }
+
+    /// The warnings that terse nodes leave out of their banners, each only once.
+    fn file_system_warnings(&self) -> BTreeSet<String> {
+        let config = &self.plan.loaded.config;
+        if !self.plan.is_terse || config.cluster.storage_class != StorageClass::File {
+            return BTreeSet::new();
+        }
+        let directories = self.nodes.iter().map(|(node, _)| config.data_directory(node));
+        directories.filter_map(|path| FileSystemType::find_unsupported(&path)?.warning()).collect()
     }
 
     /// Suggests a command for the user to run next.

@@ -6,8 +6,9 @@ use std::process::Command;
 
 use raft_test_cluster::harness::{
     Cluster, ClusterSpec, NO_LOG_RETENTION, TestVolume, assert_contains, copy_directory,
-    data_files, run, wait_until,
+    data_files, raft_command, run, wait_until,
 };
+use rustix::process::Signal;
 
 /// `mkfs.xfs` rejects smaller volumes.
 const XFS_MIB: u64 = 320;
@@ -93,6 +94,12 @@ fn banner_and_status_warn_of_unsupported_file_system() {
     }
     cluster.node(1).wait_for_output(warning);
     cluster.node(1).kill();
+    let mut command = raft_command();
+    command.env_remove("RAFT_LOG");
+    let mut supervisor = cluster.supervise(command, &[]);
+    supervisor.wait_for_output(&format!("warning: {warning}"));
+    supervisor.signal(Signal::TERM);
+    supervisor.wait();
 }
 
 #[test]
