@@ -67,7 +67,7 @@ pub struct FilterArgs {
     #[arg(hide_possible_values = true)]
     pub types: Vec<String>,
     /// Only entries of this term; can be repeated
-    #[arg(long = "term", value_name = "TERM", value_parser = parse_number)]
+    #[arg(long = "term", value_name = "TERM", value_parser = parse::index)]
     pub terms: Vec<u64>,
     /// Only entries since this time, such as 10m, 2d, 2026-12-28 or 2026-12-28T14:05Z
     #[arg(long, value_name = "TIME", value_parser = datetime::parse_since)]
@@ -95,14 +95,6 @@ impl FilterArgs {
     }
 }
 
-/// Parses an index, a term or a count. As in the output of `status`, commas may separate thousands.
-pub(super) fn parse_number(text: &str) -> Result<u64, String> {
-    let mut groups = text.split(',').map(str::len);
-    let is_grouped = groups.next().is_some_and(|len| (1..=3).contains(&len));
-    let is_grouped = is_grouped && groups.all(|len| len == 3);
-    parse::index(&if is_grouped { text.replace(',', "") } else { text.to_owned() })
-}
-
 pub(super) fn parse_restore_point(text: &str) -> Result<RestorePoint, String> {
     parse_point(text, datetime::parse_timestamp)
 }
@@ -116,7 +108,7 @@ fn parse_point(
     text: &str,
     parse_time: fn(&str) -> Option<WallTime>,
 ) -> Result<RestorePoint, String> {
-    if let Ok(index) = parse_number(text) {
+    if let Ok(index) = parse::index(text) {
         return Ok(RestorePoint::Entry(Index(index)));
     }
     parse_time(text)
@@ -186,9 +178,9 @@ mod tests {
     #[test]
     fn commas_are_accepted_only_between_thousands() {
         assert_eq!(parse_restore_point("161,491"), Ok(RestorePoint::Entry(Index(161_491))));
-        assert_eq!(parse_number("1,000,000"), Ok(1_000_000));
+        assert_eq!(parse::index("1,000,000"), Ok(1_000_000));
         for text in ["1,2", "1234,567", ",100", "100,", "1,,000", ""] {
-            assert!(parse_number(text).is_err(), "{text}");
+            assert!(parse::index(text).is_err(), "{text}");
         }
     }
 

@@ -5,9 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 
 use super::GroupingArgs;
-use super::entries::{
-    FilterArgs, ListingArgs, RestorePoint, parse_end_point, parse_number, parse_restore_point,
-};
+use super::entries::{FilterArgs, ListingArgs, RestorePoint, parse_end_point, parse_restore_point};
 
 /// Inspect a node's log, on disk or over the network. Read-only.
 #[derive(Subcommand, Debug)]
@@ -99,7 +97,7 @@ pub struct LogShowArgs {
     /// Data directory of the node, or a segment [default: the log of --node]
     dir: Option<PathBuf>,
     /// Index of the entry
-    #[arg(value_parser = parse_number)]
+    #[arg(value_parser = parse::index)]
     index: Option<u64>,
     /// Don't truncate values or the payload
     #[arg(long)]
@@ -113,7 +111,7 @@ impl LogShowArgs {
         let first_arg = self.dir.as_deref()?;
         match self.index {
             Some(index) => Some((Some(first_arg), index)),
-            None => Some((None, parse_number(first_arg.to_str()?).ok()?)),
+            None => Some((None, parse::index(first_arg.to_str()?).ok()?)),
         }
     }
 }
@@ -134,7 +132,7 @@ pub struct TailArgs {
     #[command(flatten)]
     pub source: DataDirArgs,
     /// Print this many entries
-    #[arg(long, value_name = "N", default_value = "10", value_parser = parse_number)]
+    #[arg(long, value_name = "N", default_value = "10", value_parser = parse::index)]
     pub lines: u64,
     /// Print new entries as they are written, until interrupted
     #[arg(short, long)]
