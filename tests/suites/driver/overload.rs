@@ -198,7 +198,7 @@ fn no_write_overtakes_the_retry_of_a_shed_write() {
     // The client had sent this one before it learned of the rejections.
     let on_its_way = cluster.send(leader, 0, put("k", 3));
     assert_eq!(cluster.wait_for_outcome(on_its_way), "busy");
-    // Writes for the executor have no order, and don't end the shedding with their ids.
+    // Writes for the executor have no order, so they aren't shed.
     let unordered = cluster.send(leader, 0, redis_write("HSET h f v"));
     assert_eq!(cluster.wait_for_outcome(unordered), "done");
 

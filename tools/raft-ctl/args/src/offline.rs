@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 
-use super::GroupingArgs;
 use super::entries::{FilterArgs, ListingArgs, RestorePoint, parse_end_point, parse_restore_point};
+use super::{GroupingArgs, parse};
 
 /// Inspect a node's log, on disk or over the network. Read-only.
 #[derive(Subcommand, Debug)]
