@@ -6,6 +6,7 @@ use std::borrow::Cow;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::sync::Once;
 
 use log::kv::{Key, Value, VisitSource};
 use log::{LevelFilter, Log, Metadata, Record};
@@ -36,10 +37,14 @@ struct RecordingLogger;
 
 /// Starts a new recording. With `keeps_lines`, the text of every log line is kept.
 pub(crate) fn start(keeps_lines: bool) {
-    // If a logger is already installed, it is this one.
-    let _ = log::set_logger(&RecordingLogger);
-    // An application's tests may run embedded nodes in the same process.
-    raft_model::events::bypass_event_sink();
+    static INSTALL: Once = Once::new();
+    INSTALL.call_once(|| {
+        // An application's tests may run embedded nodes in the same process. If they have installed
+        // their own logger, it still needs the sink.
+        if log::set_logger(&RecordingLogger).is_ok() {
+            raft_model::events::bypass_event_sink();
+        }
+    });
     log::set_max_level(LevelFilter::Debug);
     RECORDING.set(Recording { keeps_lines, ..Recording::default() });
 }
