@@ -16,6 +16,8 @@ use super::{Node, WaitError};
 /// `propose_in_term` or `propose_bytes_in_term`, which the cluster rejects in any later term.
 ///
 /// ```
+/// # use std::time::Duration;
+/// # use raft_node::client::ClientError;
 /// # use raft_node::embedded::TestCluster;
 /// # use raft_node::machine::{Context, SerdeMachine};
 /// # #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
@@ -34,14 +36,26 @@ use super::{Node, WaitError};
 /// # raft_test_support::deadline::start();
 /// # let cluster = TestCluster::<Counter>::start(1, &[])?;
 /// # let (node, client) = (cluster.node(1), cluster.async_client());
-/// let leadership = node.leadership().await?;
-/// // The leader grants the initial credit, unless an earlier leader has done so.
-/// if node.read_async(|counter| counter.0).await? == 0 {
-///     client.propose_in_term::<Counter>(leadership.term(), &100).await?;
+/// while let Ok(leadership) = node.leadership().await {
+///     // The leader grants the initial credit, unless an earlier leader has done so.
+///     if let Ok(0) = node.read_async(|counter| counter.0).await {
+///         match client.propose_in_term::<Counter>(leadership.term(), &100).await {
+///             Ok(_) => {}
+///             // The command had no effect, for example because of a failover. Decide again.
+///             Err(ClientError::Refused(_)) => {
+///                 tokio::time::sleep(Duration::from_millis(100)).await;
+///                 continue;
+///             }
+///             // The command may still be applied, so only a later leader can safely decide again.
+///             Err(error) => eprintln!("the credit may not have been granted: {error}"),
+///         }
+///     }
+/// #   assert_eq!(node.read_async(|counter| counter.0).await?, 100);
+/// #   node.begin_shutdown();
+///     leadership.ended().await;
 /// }
-/// # assert_eq!(node.read_async(|counter| counter.0).await?, 100);
-/// # node.begin_shutdown();
-/// leadership.ended().await;
+/// // The loop ends only when the node fails or shuts down.
+/// node.stopped().await?;
 /// # Ok(())
 /// # }
 /// ```
@@ -65,6 +79,9 @@ impl Leadership {
     }
 
     /// Blocks until this leadership has ended.
+    ///
+    /// Never call this from the state machine, a read, or a callback in the
+    /// [`Options`](super::Options): it would block a thread that the node needs.
     pub fn wait(&self) {
         self.progress.status.wait(|status| self.check_ended(status));
     }
@@ -84,6 +101,9 @@ impl Leadership {
 impl<M> Node<M> {
     /// Blocks until this node is the leader and its state is current. Returns at once if that is
     /// already so. Pass [`Duration::MAX`] to wait until the node stops.
+    ///
+    /// Never call this from the state machine, a read, or a callback in the
+    /// [`Options`](super::Options): it would block a thread that the node needs.
     pub fn wait_for_leadership(&self, timeout: Duration) -> Result<Leadership, WaitError> {
         let result = self.progress.status.wait_timeout(timeout, Status::leadership_result);
         Ok(Leadership { term: WaitError::check(result)?, progress: Arc::clone(&self.progress) })

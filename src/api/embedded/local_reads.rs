@@ -63,12 +63,12 @@ impl<M: 'static> Node<M> {
     ///
     /// # Errors
     ///
-    /// If the node stops first.
+    /// If the node fails or begins to shut down first.
     ///
     /// # Panics
     ///
-    /// If `read` panics; the node keeps running. Also for a [`TestCluster`](super::TestCluster) of
-    /// the key-value store, which only clients can read.
+    /// If `read` panics. The node keeps running, unless `panic = "abort"` ends the process. Also for
+    /// a [`TestCluster`](super::TestCluster) of the key-value store, which only clients can read.
     pub fn read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&M) -> T + Send + 'static,
@@ -108,6 +108,9 @@ impl<M: 'static> Node<M> {
 impl<M> Node<M> {
     /// Blocks until this node has applied the log up to `index`, such as the `id.index` of a write's
     /// response. Every later [`Node::read`] reflects that entry.
+    ///
+    /// Never call this from the state machine, a read, or a callback in the
+    /// [`Options`](super::Options): it would block the thread that it waits for.
     pub fn wait_for_applied(&self, index: Index, timeout: Duration) -> Result<(), WaitError> {
         let applied = &self.progress.applied;
         WaitError::check(applied.wait_timeout(timeout, |applied| applied.result_for(index)))
@@ -180,6 +183,13 @@ impl ReadQueue {
         id
     }
 
+    /// Removes the oldest read, unless it arrived after the one with `last_id`.
+    fn pop_up_to(&self, last_id: u64) -> Option<QueuedRead> {
+        let mut state = self.lock();
+        let oldest = state.reads.first_entry()?;
+        (*oldest.key() <= last_id).then(|| oldest.remove())
+    }
+
     /// Fails the queued reads and all later ones.
     pub(super) fn close(&self, exit: &NodeStoppedError) {
         self.lock().exit = Some(exit.clone());
@@ -193,10 +203,14 @@ impl LocalReads for ReadQueue {
         self.lock().reads.is_empty()
     }
 
-    fn serve_next(&self, machine: &MachineType) -> bool {
-        let Some((_, read)) = self.lock().reads.pop_first() else { return false };
-        read(Ok(machine));
-        true
+    fn serve_queued(&self, machine: &MachineType, has_time: &mut dyn FnMut() -> bool) {
+        let last_id = self.lock().last_id;
+        while let Some(read) = self.pop_up_to(last_id) {
+            read(Ok(machine));
+            if !has_time() {
+                break;
+            }
+        }
     }
 }
 

@@ -131,7 +131,7 @@ pub enum WaitError {
     /// The timeout has passed. You can wait again.
     #[error("the wait has timed out")]
     TimedOut,
-    /// The node has stopped.
+    /// The node has failed, or has begun to shut down. [`Node::wait`] waits for its exit.
     #[error("the node has stopped: {0}")]
     Stopped(NodeStoppedError),
 }
@@ -204,6 +204,7 @@ impl<M> Node<M> {
         let progress = Arc::new(Progress::default());
         let Options { on_leadership, mut on_applied, own_metrics: custom_metrics, .. } = options;
         let (applied_progress, leader_progress) = (Arc::clone(&progress), Arc::clone(&progress));
+        let stopping_progress = Arc::clone(&progress);
         let hooks = EmbeddedHooks {
             on_leadership,
             on_applied: Box::new(move |index| {
@@ -215,6 +216,10 @@ impl<M> Node<M> {
                 leader_progress.status.update(|status| status.ready_term = term);
             }),
             local_reads: progress.reads.clone(),
+            on_stopping: Arc::new(move |exit| {
+                let reason = NodeStoppedError { code: exit.code(), text: exit.to_string() };
+                stopping_progress.stop_serving(&reason);
+            }),
         };
 
         let system_error = |error| ExitReason::System { resource: "to start a node", error };
@@ -240,7 +245,7 @@ impl<M> Node<M> {
             let source = EventSource::Node { id: local_node.id, label: local_node.label };
             run_event_loop(start_options, source, signals)
         };
-        let thread = spawn_event_loop(run, Arc::clone(&progress)).map_err(system_error)?;
+        let thread = spawn_event_loop(id, run, Arc::clone(&progress)).map_err(system_error)?;
         let node =
             Node { control_socket, metrics_tx, id, thread, progress, client_setup, inspector };
         if listening_rx.recv().is_ok() {
@@ -302,6 +307,8 @@ impl<M> Node<M> {
     }
 
     /// Blocks until the node has stopped: by itself, which is an error, or after [`Node::begin_shutdown`].
+    /// Never call this from the state machine, a read, or a callback in the [`Options`]: it would
+    /// wait forever.
     pub fn wait(&self) -> Result<(), NodeStoppedError> {
         self.progress.status.wait(Status::exit_result)
     }
@@ -342,12 +349,14 @@ fn client_setup(loaded: &LoadedConfig, auth: Option<ClientAuth>) -> Result<Clien
     Ok(raft_client::Options::from_config(&loaded.config).with_auth(&auth))
 }
 
-/// Spawns the event loop thread, which records its exit in `progress`, even after a panic.
+/// Spawns the event loop thread, which records its exit in `progress`, even after a panic. The
+/// thread's name tells an application's logger which node an event belongs to.
 fn spawn_event_loop(
+    id: NodeId,
     run: impl FnOnce() -> ExitReason + Send + 'static,
     progress: Arc<Progress>,
 ) -> io::Result<JoinHandle<()>> {
-    thread::Builder::new().name("raft".to_owned()).spawn(move || {
+    thread::Builder::new().name(format!("raft-node-{}", id.number())).spawn(move || {
         let on_panic = |_| ExitReason::Panic("the node's event loop has panicked".to_owned());
         let exit = catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(on_panic);
         progress.finish(&exit.into());

@@ -21,6 +21,8 @@ pub(super) struct Progress {
 pub(super) struct Status {
     /// The term that the node leads, once its state is current.
     pub(super) ready_term: Option<Term>,
+    /// Why the node is stopping. Its threads and its state machine may still exist.
+    stop_reason: Option<NodeStoppedError>,
     /// Why the node has stopped, even if it was shut down cleanly.
     pub(super) exit: Option<NodeStoppedError>,
 }
@@ -28,16 +30,25 @@ pub(super) struct Status {
 #[derive(Debug, Default)]
 pub(super) struct Applied {
     pub(super) index: Index,
-    exit: Option<NodeStoppedError>,
+    stop_reason: Option<NodeStoppedError>,
 }
 
 impl Progress {
+    /// Fails all reads, and every wait except that for the exit. They can't be left until the exit,
+    /// because the state machine's destructor may join a thread that is in one of them.
+    pub(super) fn stop_serving(&self, reason: &NodeStoppedError) {
+        self.status.update(|status| {
+            status.ready_term = None;
+            status.stop_reason = Some(reason.clone());
+        });
+        self.applied.update(|applied| applied.stop_reason = Some(reason.clone()));
+        self.reads.close(reason);
+    }
+
     /// Ends every wait, because the node has stopped.
     pub(super) fn finish(&self, exit: &NodeStoppedError) {
-        self.status
-            .update(|status| *status = Status { ready_term: None, exit: Some(exit.clone()) });
-        self.applied.update(|applied| applied.exit = Some(exit.clone()));
-        self.reads.close(exit);
+        self.stop_serving(exit);
+        self.status.update(|status| status.exit = Some(exit.clone()));
     }
 }
 
@@ -50,12 +61,12 @@ impl Status {
     }
 
     pub(super) fn leadership_result(&mut self) -> Option<Result<Term, NodeStoppedError>> {
-        self.ready_term.map(Ok).or_else(|| self.exit.clone().map(Err))
+        self.ready_term.map(Ok).or_else(|| self.stop_reason.clone().map(Err))
     }
 }
 
 impl Applied {
     pub(super) fn result_for(&self, index: Index) -> Option<Result<(), NodeStoppedError>> {
-        if self.index >= index { Some(Ok(())) } else { self.exit.clone().map(Err) }
+        if self.index >= index { Some(Ok(())) } else { self.stop_reason.clone().map(Err) }
     }
 }

@@ -159,6 +159,7 @@ impl EventLoop {
             let iteration = catch_unwind(AssertUnwindSafe(|| self.run_iteration(&mut events)));
             result = iteration.unwrap_or_else(|_| Err(ExitReason::Panic(PANIC_MESSAGE.to_owned())));
         };
+        self.resources.signals.stopping_notifier()(&exit);
         let (_, term) = self.server.logger.role_and_term();
         self.resources.signals.notify_not_leader(term);
         self.server.send_goodbyes(&exit);
@@ -307,6 +308,7 @@ impl EventLoop {
                                 target: TERMINAL_TARGET, "SHUTTING DOWN, PLEASE WAIT FOR FULL STOP"
                             );
                         }
+                        self.resources.signals.stopping_notifier()(&ExitReason::Clean);
                         self.server.start_shutdown()?;
                     }
                     Some(elapsed) if elapsed < SIGNAL_DEBOUNCE => {}

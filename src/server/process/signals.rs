@@ -33,7 +33,12 @@ pub struct EmbeddedHooks {
     pub on_ready_term: Box<dyn FnMut(Option<Term>) + Send>,
     /// The application wakes the event loop after it has queued a read.
     pub local_reads: Arc<dyn LocalReads>,
+    /// Called when a shutdown begins, and when the node exits for any reason, before it waits for
+    /// its threads or drops the state machine. It serves no local read from the first call on.
+    pub on_stopping: StoppingHook,
 }
+
+type StoppingHook = Arc<dyn Fn(&ExitReason) + Send + Sync>;
 
 enum SignalSource {
     /// The node owns the process.
@@ -103,8 +108,16 @@ impl Signals {
         }
     }
 
+    /// Returns a function that notifies the embedding application that the node is stopping. It
+    /// outlives `self`, which a failed start consumes.
+    pub(super) fn stopping_notifier(&self) -> StoppingHook {
+        match &self.source {
+            SignalSource::Embedded { hooks, .. } => Arc::clone(&hooks.on_stopping),
+            SignalSource::Process(_) => Arc::new(|_| {}),
+        }
+    }
+
     pub(super) fn notify_not_leader(&mut self, term: Term) {
-        self.notify_ready_term(|| None);
         self.notify_role(false, term);
     }
 

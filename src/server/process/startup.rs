@@ -135,7 +135,8 @@ pub fn run_with_signals(options: StartOptions, signals: Signals) -> ExitReason {
     misplaced_data_search.iter().for_each(MisplacedDataSearch::warn_if_found);
     let recorder = options.recorder.clone();
     let machine_type = options.machine_type.clone();
-    let exit = match build_event_loop(options, signals) {
+    let notify_stopping = signals.stopping_notifier();
+    let exit = match build_event_loop(options, signals).inspect_err(&*notify_stopping) {
         Ok(event_loop) => event_loop.run(),
         Err(exit) => exit,
     };

@@ -1,12 +1,12 @@
 //! Tests what a program learns about its own node: its leadership, its applied index and its state.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, RwLock, RwLockWriteGuard};
+use std::sync::{Arc, RwLock, RwLockWriteGuard, mpsc};
 use std::time::Duration;
-use std::{iter, panic, thread};
+use std::{iter, mem, panic, task, thread};
 
 use raft_node::client::{self, Client, ClientError, Endpoint};
-use raft_node::embedded::{Node, TestCluster, WaitError};
+use raft_node::embedded::{Node, NodeStoppedError, TestCluster, WaitError};
 use raft_node::machine::{BytesMut, Context, Error, Machine, SnapshotChunks};
 use raft_node::model::Index;
 use raft_node::wire::{StatusReply, StatusRole};
@@ -98,6 +98,21 @@ fn total(node: &Node<Tally>) -> u64 {
     node.read(|tally| tally.total).expect("the node has stopped")
 }
 
+/// Queues a read, and returns a function that waits for its result.
+fn start_read<T: Send + 'static>(
+    node: &Node<Tally>,
+    read: impl FnOnce(&Tally) -> T + Send + 'static,
+) -> impl FnOnce() -> Result<T, NodeStoppedError> {
+    let mut future = Box::pin(node.read_async(read));
+    let mut poll =
+        move || match future.as_mut().poll(&mut task::Context::from_waker(task::Waker::noop())) {
+            task::Poll::Ready(result) => Some(result),
+            task::Poll::Pending => None,
+        };
+    let early_result = poll();
+    move || early_result.unwrap_or_else(|| wait_for("the result of a read", poll))
+}
+
 fn status(cluster: &TestCluster<Tally>, id: u16) -> Box<StatusReply> {
     let addresses = cluster.addresses();
     let address = addresses.split(',').nth(usize::from(id) - 1).expect("there is no such node");
@@ -168,7 +183,7 @@ fn node_without_majority_loses_leadership_but_still_reads() {
 }
 
 #[test]
-fn leadership_ends_before_a_slow_shutdown_completes() {
+fn leadership_reads_and_waits_end_before_a_slow_shutdown_completes() {
     let (cluster, brake) = start_cluster(1);
     let node = cluster.node(1);
     let leadership = node.wait_for_leadership(Duration::MAX).unwrap();
@@ -180,8 +195,13 @@ fn leadership_ends_before_a_slow_shutdown_completes() {
             .unwrap_err();
         brake.is_holding_a_call()
     });
+    let queued_read = start_read(node, |_| ());
     node.begin_shutdown();
     leadership.wait();
+    assert_eq!(queued_read().unwrap_err().code, 0);
+    assert_eq!(node.read(|_| ()).unwrap_err().code, 0);
+    assert!(matches!(node.wait_for_leadership(WAIT_TIMEOUT), Err(WaitError::Stopped(_))));
+    assert!(matches!(node.wait_for_applied(Index(999), WAIT_TIMEOUT), Err(WaitError::Stopped(_))));
     assert!(!node.has_stopped());
     drop(held);
     node.wait().unwrap();
@@ -281,6 +301,43 @@ fn constant_reads_do_not_starve_commands_or_queries() {
     assert_eq!(total(node), 500);
 }
 
+#[test]
+fn read_that_arrives_during_another_read_lets_waiting_commands_go_first() {
+    let (cluster, brake) = start_cluster(1);
+    let node = cluster.node(1);
+    let (mut first_client, mut second_client) = (session_client(node), node.client());
+    eventually(|| second_client.open_session(b"second"));
+    thread::scope(|scope| {
+        // Hold up one command, so that a read and a second command are both waiting behind it.
+        let held = brake.hold();
+        scope.spawn(|| add(&mut first_client));
+        wait_until("a command to be stuck", || brake.is_holding_a_call());
+        let ((begun_tx, begun_rx), (resume_tx, resume_rx)) = (mpsc::channel(), mpsc::channel());
+        let first_read = start_read(node, move |tally| {
+            begun_tx.send(()).unwrap();
+            resume_rx.recv().unwrap();
+            tally.total
+        });
+        let last = status(&cluster, 1).last;
+        scope.spawn(|| add(&mut second_client));
+        wait_until("the second command to be committed", || status(&cluster, 1).commit > last);
+        drop(held);
+
+        begun_rx.recv().unwrap();
+        let second_read = start_read(node, |tally| tally.total);
+        resume_tx.send(()).unwrap();
+        assert_eq!((first_read().unwrap(), second_read().unwrap()), (100, 200));
+    });
+}
+
+#[test]
+fn reads_that_exceed_a_time_slice_are_all_served() {
+    let (cluster, _) = start_cluster(1);
+    let slow_read = |_: &Tally| thread::sleep(Duration::from_millis(15)); // is the work of a slow machine
+    let reads: Vec<_> = (0..10).map(|_| start_read(cluster.node(1), slow_read)).collect();
+    reads.into_iter().for_each(|read| read().unwrap());
+}
+
 /// The node never gets a cluster, so nothing that the program waits for happens.
 #[tokio::test]
 async fn cancelled_read_is_dropped_and_shutdown_ends_all_waits() {
@@ -307,13 +364,26 @@ fn failure_of_the_state_machine_ends_leadership_and_fails_reads() {
     let hosts = TestHosts::new(1);
     let mut counter = hosts.open_counter(1);
     counter.has_full_disk = true;
-    let node = Node::start_with(hosts.options(1), counter).unwrap();
+    // Hold up the node's exit, as a slow destructor would.
+    let (resume_tx, resume_rx) = mpsc::channel::<()>();
+    let mut options = hosts.options(1);
+    let mut was_leader = false;
+    options.on_leadership = Box::new(move |is_leader, _| {
+        if mem::replace(&mut was_leader, is_leader) && !is_leader {
+            resume_rx.recv().unwrap_err();
+        }
+    });
+    let node = Node::start_with(options, counter).unwrap();
     let leadership = node.wait_for_leadership(WAIT_TIMEOUT).unwrap();
-    node.client().propose_bytes("counter", b"0").unwrap_err();
-    leadership.wait();
-    // The failed command has changed the value, which no read may see.
-    let error = node.read(|counter| counter.value).unwrap_err();
-    assert!(error.code == 134 && error.text.contains("no room"), "{error}");
+    thread::scope(|scope| {
+        scope.spawn(|| node.client().propose_bytes("counter", b"0").unwrap_err());
+        leadership.wait();
+        // The failed command has changed the value, which no read may see.
+        let error = node.read(|counter| counter.value).unwrap_err();
+        assert!(error.code == 134 && error.text.contains("no room"), "{error}");
+        assert!(!node.has_stopped());
+        drop(resume_tx);
+    });
 }
 
 /// Compiles only if a multi-threaded runtime can run the futures.

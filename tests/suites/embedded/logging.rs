@@ -14,6 +14,7 @@ use crate::{eventually, is_child_process};
 #[derive(Clone, Debug)]
 struct Line {
     target: String,
+    thread: Option<String>,
     message: String,
     /// The fields `event` and `term`.
     event: Option<String>,
@@ -33,6 +34,7 @@ impl Log for CapturingLogger {
         let field = |name: &str| record.key_values().get(name.into());
         let line = Line {
             target: record.target().to_owned(),
+            thread: std::thread::current().name().map(str::to_owned),
             message: record.args().to_string(),
             event: field("event").map(|name| name.to_string()),
             term: field("term").and_then(|term| term.to_u64()),
@@ -73,7 +75,8 @@ fn logger_that_ignores_fields_gets_the_sentences_of_raft() {
     wait_for_line("node_started", "node_started version=");
     wait_for_line("sent", "sent peer=");
     cluster.stop(3).unwrap();
-    wait_for_line("stopped", "stopped with exit code 0: shut down cleanly [stopped]");
+    let stopped = wait_for_line("stopped", "stopped with exit code 0: shut down cleanly [stopped]");
+    assert_eq!(stopped.thread.as_deref(), Some("raft-node-3"));
     eventually(|| cluster.client().remove_member(raft_node::model::NodeId::new(3).unwrap()));
     wait_for_line("members_changed", "members_changed user=");
 

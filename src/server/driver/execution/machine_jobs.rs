@@ -61,8 +61,8 @@ pub(super) fn query_job(
 ) -> Job {
     new_job(move |elapsed| {
         if let Some(local_reads) = local_reads {
-            let machine_type = machine.machine_type();
-            while local_reads.serve_next(&machine_type) && elapsed() < TIME_SLICE {}
+            // The end of this job wakes the event loop, which schedules the remaining reads.
+            local_reads.serve_queued(&machine.machine_type(), &mut || elapsed() < TIME_SLICE);
         }
         let mut responses = Vec::new();
         let mut response_bytes = 0;

@@ -9,6 +9,7 @@ use super::MachineType;
 /// of a snapshot.
 pub trait LocalReads: fmt::Debug + Send + Sync {
     fn is_empty(&self) -> bool;
-    /// Runs the oldest read. Returns whether there was one.
-    fn serve_next(&self, machine: &MachineType) -> bool;
+    /// Runs the reads that are queued now, oldest first, until `has_time` returns false after one of
+    /// them. Later arrivals stay queued, or a few looping readers would fill every time slice.
+    fn serve_queued(&self, machine: &MachineType, has_time: &mut dyn FnMut() -> bool);
 }
