@@ -39,6 +39,7 @@ macro_rules! each_option {
 struct CommandTraits {
     reads_config: bool,
     connects: bool,
+    endpoints: IgnoreReason,
     node: IgnoreReason,
     chooses_consistency: bool,
     is_sequenced: bool,
@@ -52,6 +53,7 @@ struct CommandTraits {
 const OFFLINE: CommandTraits = CommandTraits {
     reads_config: false,
     connects: false,
+    endpoints: Some("it contacts no node"),
     node: Some("it contacts no node"),
     chooses_consistency: false,
     is_sequenced: false,
@@ -60,7 +62,7 @@ const OFFLINE: CommandTraits = CommandTraits {
     fixed_format: None,
 };
 const ONLINE: CommandTraits =
-    CommandTraits { reads_config: true, connects: true, node: USED, ..OFFLINE };
+    CommandTraits { reads_config: true, connects: true, endpoints: USED, node: USED, ..OFFLINE };
 const READ: CommandTraits = CommandTraits { chooses_consistency: true, ..ONLINE };
 const CHANGE: CommandTraits = CommandTraits { has_dry_run: true, ..ONLINE };
 /// Sends one write, which can belong to a session.
@@ -97,7 +99,8 @@ fn global_options(cli: &mut Cli) -> Vec<(&'static str, IgnoreReason)> {
     let has_format = traits.fixed_format.is_none_or(|format| format == cli.global.format());
     each_option!(GlobalArgs {
         config => used_if(traits.reads_config, "it reads no configuration"),
-        endpoints | timeout | ca | node_names | cert | cert_key | token_file =>
+        endpoints => traits.endpoints,
+        timeout | ca | node_names | cert | cert_key | token_file =>
             used_if(traits.connects, "it contacts no node"),
         node => traits.node,
         output | json => used_if(has_format, "only its errors have a choice of format"),
@@ -161,7 +164,7 @@ fn command_traits(command: &Command, global: &GlobalArgs) -> CommandTraits {
         Command::Snapshot(SnapshotCommand::Show(_) | SnapshotCommand::Verify(_)) => OFFLINE,
         Command::Backup(command) => backup_traits(command),
         Command::Log(command) => log_traits(command),
-        Command::Meta(MetaCommand::Show(args)) => directory_traits(args.dir.is_some()),
+        Command::Meta(MetaCommand::Show(args)) => file_traits(args.dir.is_some()),
         Command::Repair(RepairCommand::Plan { .. }) => ONLINE,
         Command::Repair(RepairCommand::Apply { .. }) => CHANGE,
         Command::Recover(command) => recover_traits(command),
@@ -207,7 +210,7 @@ fn backup_traits(command: &BackupCommand) -> CommandTraits {
 
 fn log_traits(command: &LogCommand) -> CommandTraits {
     match command {
-        LogCommand::Ls(args) | LogCommand::Verify(args) => directory_traits(args.dir.is_some()),
+        LogCommand::Ls(args) | LogCommand::Verify(args) => file_traits(args.dir.is_some()),
         LogCommand::Dump(args) => directory_traits(args.source.dir.is_some()),
         LogCommand::Stat(args) => directory_traits(args.source.dir.is_some()),
         LogCommand::Show(args) => {
@@ -235,6 +238,12 @@ fn directory_traits(has_directory: bool) -> CommandTraits {
     } else {
         ONLINE
     }
+}
+
+/// Like [`directory_traits`], for a command that can't use the network instead of the files.
+fn file_traits(has_directory: bool) -> CommandTraits {
+    let endpoints = Some("it reads the files on this host");
+    CommandTraits { endpoints, ..directory_traits(has_directory) }
 }
 
 fn recover_traits(command: &RecoverCommand) -> CommandTraits {
@@ -310,6 +319,10 @@ mod tests {
             ("-n 2 -c f log tail dir", "--config --node"),
             ("-n 2 -c f log tail -t 1s", ""),
             ("log show -n 2 5", ""),
+            ("-e a:1 -n 2 log dump", ""),
+            ("-e a:1 -n 2 log verify -t 1s", "--endpoints"),
+            ("-e a:1 -n 2 log ls", "--endpoints"),
+            ("-e a:1 -n 2 meta show", "--endpoints"),
             ("log diff -n 2 a b", "--node"),
             ("-n 2 bench put --read-ratio 1", "--node --read-ratio"),
             ("-n 2 bench get --consistency stale", ""),

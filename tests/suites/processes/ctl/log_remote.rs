@@ -1,12 +1,14 @@
 //! Tests of `raft-ctl log` on a host that doesn't have the nodes' directories, or has others.
 
 use std::fs;
-use std::io::{BufRead, BufReader};
+use std::io::{self, BufRead, BufReader, Read};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::process::Stdio;
+use std::thread;
 
 use raft_test_cluster::harness::{
     Cluster, ClusterSpec, NO_LOG_RETENTION, ProcessOutput, assert_contains, copy_directory,
-    data_files, find_in_file, flip_file_bit, make_leader, number_after, wait_until,
+    data_files, find_in_file, flip_file_bit, make_leader, number_after, run, wait_until,
 };
 use serde_json::Value;
 
@@ -34,6 +36,90 @@ fn address(cluster: &Cluster, id: u16) -> String {
 fn copy_to_workstation(from: &Cluster, to: &Cluster) {
     fs::create_dir_all(to.directory().join("workstation")).expect("failed to create the directory");
     copy_directory(&from.data_directory(1), &to.directory().join("workstation/1"));
+}
+
+/// Runs `line`, in which PROXY is an address of node 1. The node compacts its log while it sends
+/// the first page. The last entry writes the key `mark`.
+fn run_during_compaction(cluster: &Cluster, line: &str) -> ProcessOutput {
+    let value = "x".repeat(1 << 19);
+    (0..12).for_each(|_| cluster.client().put_until_acked("filler", &value));
+    put(cluster, "mark v");
+    let listener = TcpListener::bind("127.0.0.1:0").expect("failed to listen");
+    let proxy = listener.local_addr().expect("the listener has an address");
+    let mut command = cluster.ctl_command(&line.replace("PROXY", &proxy.to_string()));
+    let reader = thread::spawn(move || run(&mut command));
+    let (client, _) = listener.accept().expect("failed to accept");
+    let node = TcpStream::connect(cluster.address(1)).expect("failed to connect");
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            let _ = io::copy(&mut &client, &mut &node);
+            node.shutdown(Shutdown::Both)
+        });
+        io::copy(&mut (&node).take(100_000), &mut &client).expect("failed to forward");
+        compact_log(cluster);
+        let _ = io::copy(&mut &node, &mut &client);
+    });
+    reader.join().expect("failed to run raft-ctl")
+}
+
+#[test]
+fn compaction_during_a_read_shows_in_the_result() {
+    let cluster = Cluster::start_with(&ClusterSpec::SINGLE_NODE, NO_LOG_RETENTION);
+    let tail = run_during_compaction(&cluster, "-e PROXY log tail --key mark").expect_code(0);
+    assert_contains(&tail, &["the node has compacted its log before they were read"]);
+
+    let stat = run_during_compaction(&cluster, "-e PROXY log stat --json").expect_code(0);
+    assert!(number_after(&stat, "\"skipped\":") > 0, "{stat}");
+
+    let diff = format!("log diff PROXY {}", address(&cluster, 1));
+    let text = run_during_compaction(&cluster, &diff).expect_code(8);
+    assert_contains(&text, &["incomplete: no entries were compared"]);
+    let json = run_during_compaction(&cluster, &format!("{diff} --json")).expect_code(8);
+    assert_contains(&json, &["\"agree\":null", "\"local_io\""]);
+}
+
+#[test]
+fn endpoints_replace_the_directory_only_if_they_lead_to_another_node() {
+    let mut cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let mut other = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    put(&cluster, "origin local");
+    put(&other, "origin other");
+    let dump = |cluster: &Cluster, endpoints: &str| {
+        run(cluster.ctl_command("-n 1 log dump --key origin").env("RAFT_ENDPOINTS", endpoints))
+    };
+    let other_address = address(&other, 1);
+    assert_contains(&dump(&cluster, &other_address).expect_code(0), &["= \"other\""]);
+
+    // This is the node's own address, spelled differently.
+    let (host, port) = cluster.address(1);
+    let endpoints = format!("{other_address},[::ffff:{host}]:{port}");
+    other.node(1).shut_down();
+    let output = dump(&cluster, &endpoints);
+    assert_contains(&output.stderr, &["the directory of node 1"]);
+    assert_contains(&output.expect_code(0), &["= \"local\""]);
+
+    cluster.node(1).shut_down();
+    for endpoints in [&endpoints, &other_address] {
+        let output = dump(&cluster, endpoints);
+        assert_contains(&output.stderr, &["node 1 doesn't answer at --endpoints"]);
+        assert_contains(&output.expect_code(0), &["= \"local\""]);
+    }
+}
+
+#[test]
+fn directory_without_a_recorded_address_is_read_with_a_warning() {
+    let mut cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    put(&cluster, "key v");
+    cluster.node(1).kill();
+    let segment = data_files(&cluster, 1, "log", "seg").remove(0);
+    flip_file_bit(&segment, find_in_file(&segment, &address(&cluster, 1)));
+    // Without its token, raft-ctl connects to nothing.
+    let no_token = "--token-file missing";
+    assert_contains(&cluster.try_ctl(&format!("status {no_token}")).stderr, &["nothing was sent"]);
+    cluster.replace_in_config(&format!("Host = {}", cluster.address(1).0), "Host = 192.0.2.1");
+    let output = cluster.try_ctl(&format!("-n 1 log verify {no_token}"));
+    assert_contains(&output.stderr, &["it records no address, and 192.0.2.1 isn't"]);
+    output.expect_code(7);
 }
 
 #[test]
@@ -128,6 +214,9 @@ fn directory_of_another_cluster_is_never_read() {
         assert_contains(&cluster.ctl("log dump workstation/1"), &[r#""origin" = "demo""#]);
         let diff = remote(&cluster, "log diff 1 workstation/1").expect_code(1);
         assert_contains(&diff, &["different clusters"]);
+        // No entries are transferred to find the first difference.
+        let diff = remote(&cluster, "log diff 1 workstation/1 --json").expect_code(1);
+        assert_contains(&diff, &["\"agree\":false", "\"difference\":null"]);
     }
 }
 

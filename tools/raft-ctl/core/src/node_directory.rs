@@ -40,6 +40,15 @@ pub(crate) enum DirectoryProblem {
     Foreign(String),
 }
 
+/// Whether `--endpoints` leads to the node that a directory belongs to.
+pub(crate) enum EndpointMatch {
+    /// It does, or the option is absent.
+    SameNode,
+    /// The node at this address has the same id, but doesn't own the directory.
+    OtherNode(String),
+    NoAnswer,
+}
+
 /// What a directory records about its cluster. Corruption may hide any of it.
 #[derive(Default)]
 struct RecordedCluster {
@@ -86,8 +95,28 @@ impl NodeDirectory {
         Ok(NodeDirectory { path: loaded.config.data_directory(&node), node, loaded })
     }
 
-    pub(crate) fn node_address(&self) -> String {
+    fn node_address(&self) -> String {
         self.node.address().to_string()
+    }
+
+    /// Asks the endpoints for the node. They may be another cluster's, or only spell the addresses
+    /// of raft.ini differently.
+    pub(crate) fn search_endpoints(&self, global: &GlobalArgs) -> EndpointMatch {
+        if global.endpoints.is_empty() || global.endpoints.contains(&self.node_address()) {
+            return EndpointMatch::SameNode;
+        }
+        let found = global.endpoints.iter().find_map(|address| {
+            let endpoints = vec![address.clone()];
+            let status = query_status(GlobalArgs { endpoints, node: None, ..global.clone() })?;
+            (status.node.id == self.node.id).then_some((address, status.node.incarnation))
+        });
+        let Some((address, incarnation)) = found else { return EndpointMatch::NoAnswer };
+        let identity = Inspector::open(RealDisk, &self.path).ok().and_then(|it| read_identity(&it));
+        if identity.is_some_and(|identity| identity.incarnation == incarnation) {
+            EndpointMatch::SameNode
+        } else {
+            EndpointMatch::OtherNode(address.clone())
+        }
     }
 
     /// Checks that the directory is the node's. If so, tells the user that it is being read.
@@ -126,20 +155,30 @@ impl NodeDirectory {
         }
         let address = recorded.address_of(&self.node);
         let has_same_address = address == Some(&self.node_address());
+        let has_same_id = self.loaded.config.cluster.cluster_id.is_some();
+        let is_plausible = has_same_address || has_same_id || is_on_this_host(&self.node);
         let difference = self.compare_name(recorded.name.as_ref()).or_else(|| {
-            let has_same_id = self.loaded.config.cluster.cluster_id.is_some();
-            let is_plausible = has_same_address || has_same_id || is_on_this_host(&self.node);
-            (!is_plausible).then(|| match address {
-                Some(address) => format!("its node had the address {address}"),
-                None => "the node is on another host".to_owned(),
-            })
+            let address = address.filter(|_| !is_plausible)?;
+            Some(format!("its node had the address {address}"))
         });
         if difference.is_none() && has_same_address && inspector.is_live() {
             return None;
         }
         // Names and addresses can change, and copies of a directory look alike. So a running node
         // has the last word.
-        let Some(status) = self.query_node(global) else { return difference };
+        let Some(status) = query_status(GlobalArgs { endpoints: Vec::new(), ..global.clone() })
+        else {
+            // Behind NAT or in a rescue container, the node's own host doesn't have its address.
+            if difference.is_none() && !is_plausible {
+                log::warn!(
+                    "{} may be another cluster's: it records no address, and {} isn't an address \
+                     of this host",
+                    self.path.display(),
+                    self.node.host
+                );
+            }
+            return difference;
+        };
         // The node may have started just now.
         let is_live = Inspector::open(RealDisk, &self.path).is_ok_and(|it| it.is_live());
         let uses_directory = is_live
@@ -161,12 +200,6 @@ impl NodeDirectory {
         let (found, expected) = (found?, &self.loaded.config.cluster.name);
         (self.loaded.is_set("Cluster", "Name") && found != expected)
             .then(|| format!("its cluster is named {found:?}, not {expected:?}"))
-    }
-
-    fn query_node(&self, global: &GlobalArgs) -> Option<Box<StatusReply>> {
-        let context = Context::new(GlobalArgs { endpoints: Vec::new(), ..global.clone() }).ok()?;
-        let timeout = context.timeout().min(STATUS_TIMEOUT);
-        context.direct_client(&context.endpoints[0], timeout).status().ok()
     }
 
     pub(crate) fn describe(&self, problem: &DirectoryProblem) -> String {
@@ -221,6 +254,13 @@ impl RecordedCluster {
         let members = self.configuration.as_ref()?.members();
         members.iter().find(|member| member.id == node.id).map(|member| &member.address)
     }
+}
+
+/// Returns the status of the one node that `global` selects, if it answers.
+fn query_status(global: GlobalArgs) -> Option<Box<StatusReply>> {
+    let context = Context::new(global).ok()?;
+    let timeout = context.timeout().min(STATUS_TIMEOUT);
+    context.direct_client(&context.endpoints[0], timeout).status().ok()
 }
 
 fn read_bootstrap_entry(inspector: &Inspector<RealDisk>) -> Option<BootstrapEntry> {

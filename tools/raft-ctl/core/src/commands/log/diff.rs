@@ -25,9 +25,10 @@ const MAX_BATCH_ENTRIES: u64 = 1 << 17;
 #[derive(Serialize)]
 struct DiffJson {
     v: u32,
-    /// `None` if the logs have no entry in common, or if corruption may hide a difference.
+    /// `None` if the logs have no entry in common, or if corruption or compaction may hide a
+    /// difference.
     agree: Option<bool>,
-    /// The index range that both logs contain.
+    /// The index range that both logs contain, without entries that were compacted meanwhile.
     #[serde(flatten)]
     common: RangeJson,
     difference: Option<Divergence>,
@@ -83,17 +84,14 @@ pub(super) fn run(
     let common_range = common_range.filter(|(first, last)| first <= last);
     let different_clusters =
         find_cluster_mismatch(&sources)?.map(|ids| ids.map(|id| id.to_string()));
-    let (common_range, divergence) = match common_range {
-        Some(range) => compare_entries(&mut sources, range)?,
-        None => (None, None),
+    // Comparing the entries of different clusters isn't worth a transfer.
+    let is_needed = different_clusters.is_none() || sources.iter().all(|it| it.files().is_some());
+    let Comparison { common_range, skipped, divergence } = match common_range {
+        Some(range) if is_needed => compare_entries(&mut sources, range)?,
+        _ => Comparison { common_range, skipped: None, divergence: None },
     };
     let logs_differ = divergence.is_some() || different_clusters.is_some();
-    let outcome = match sources.each_ref().map(LogSource::check_integrity) {
-        [Err(left), Err(right)] => Err(left.detail(right.summary())),
-        [left, right] => {
-            left.and(right).map(|()| if logs_differ { Exit::NegativeResult } else { Exit::Success })
-        }
-    };
+    let outcome = decide_outcome(&sources, skipped, logs_differ);
     if out.is_json() {
         let is_known = logs_differ || (common_range.is_some() && outcome.is_ok());
         let agree = is_known.then_some(!logs_differ);
@@ -125,6 +123,10 @@ pub(super) fn run(
             out.print_wrapped(&format!("{label}: {left} and {right}"), 2)?
         }
         (None, Some(divergence)) => print_divergence(divergence, &mut sources, out)?,
+        _ if skipped.is_some() => {
+            let label = styled(WARNING_STYLE, "incomplete");
+            out.print_line(format!("{label}: {} were compared", format_range(common_range)))?
+        }
         _ if common_range.is_none() => out.print_line("the logs have no entry in common")?,
         _ if outcome.is_err() => {
             out.print_line(format!(
@@ -140,6 +142,27 @@ pub(super) fn run(
         ))?,
     }
     outcome
+}
+
+/// Fails if entries that weren't compared may hide a difference.
+fn decide_outcome(
+    sources: &[LogSource; 2],
+    skipped: IndexRange,
+    logs_differ: bool,
+) -> Result<Exit, CliError> {
+    if let Some((first, last)) = skipped {
+        let error = CliError::local_io(format!("entries {first}..{last}"), COMPACTED_MESSAGE);
+        if !logs_differ {
+            return Err(error.hint("run the command again"));
+        }
+        log::warn!("{}", error.message());
+    }
+    match sources.each_ref().map(LogSource::check_integrity) {
+        [Err(left), Err(right)] => Err(left.detail(right.summary())),
+        [left, right] => {
+            left.and(right).map(|()| if logs_differ { Exit::NegativeResult } else { Exit::Success })
+        }
+    }
 }
 
 /// Returns both cluster ids if the logs belong to different clusters. With `ClusterId` configured,
@@ -185,12 +208,18 @@ fn format_range(range: Option<(Index, Index)>) -> String {
 
 type IndexRange = Option<(Index, Index)>;
 
-/// Returns the range that was compared, and its first difference. The newest entries come first,
-/// because running nodes may compact the oldest ones meanwhile.
+struct Comparison {
+    common_range: IndexRange,
+    /// The entries before `common_range` that a node compacted before they were read.
+    skipped: IndexRange,
+    divergence: Option<Divergence>,
+}
+
+/// Starts with the newest entries, because running nodes may compact the oldest ones meanwhile.
 fn compare_entries(
     [left, right]: &mut [LogSource; 2],
     (first, last): (Index, Index),
-) -> Result<(IndexRange, Option<Divergence>), CliError> {
+) -> Result<Comparison, CliError> {
     let (mut batch_end, mut batch_len) = (last, FIRST_BATCH_ENTRIES);
     let (mut compacted, mut divergence) = (first.previous(), None);
     while batch_end > compacted {
@@ -207,10 +236,11 @@ fn compare_entries(
         divergence = difference.or(divergence);
         (batch_end, batch_len) = (batch_start.previous(), (batch_len * 2).min(MAX_BATCH_ENTRIES));
     }
-    if compacted >= first {
-        log::warn!("entries {first}..{}: {COMPACTED_MESSAGE}", compacted.min(last));
-    }
-    Ok(((compacted < last).then(|| (compacted.next(), last)), divergence))
+    Ok(Comparison {
+        common_range: (compacted < last).then(|| (compacted.next(), last)),
+        skipped: (compacted >= first).then(|| (first, compacted.min(last))),
+        divergence,
+    })
 }
 
 /// Reads the intact entries in `range`. Raises `compacted` if the node has removed some of them.

@@ -154,7 +154,7 @@ impl LogFiles {
         let first_new = self.view.advance(directory)?;
         if first_new <= last_seen.max(self.view.base().index) {
             *self = LogFiles::from_path(self.path.clone())?;
-            return Ok(Some(Discontinuity { first_new, last_replaced: last_seen }));
+            return Ok(Some(Discontinuity::replacing(first_new, last_seen)));
         }
         self.update_commit(self.last_index() > last_seen);
         Ok(None)

@@ -44,6 +44,8 @@ impl EntryLister {
         {
             let lookback = log.entries_in(REMOTE_LOOKBACK_BYTES);
             next_index = next_index.max(Index(first_requested.0.saturating_sub(lookback)));
+            // The replacement of an entry is noticed only if that entry was read.
+            next_index = next_index.min(log.commit.next());
         }
         Ok(EntryLister {
             next_index,

@@ -16,7 +16,7 @@ use crate::commands::entries::{EntryFilter, NodeEntry};
 use crate::context::{Context, load_config};
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::node_directory::{DirectoryProblem, NodeDirectory, announce};
+use crate::node_directory::{DirectoryProblem, EndpointMatch, NodeDirectory, announce};
 use crate::output::{self, Output};
 
 pub(super) enum LogSource {
@@ -40,8 +40,16 @@ pub(super) enum SourceItem<'a> {
 /// Where a followed log continues, if entries were replaced or unread ones were compacted.
 pub(super) struct Discontinuity {
     pub(super) first_new: Index,
-    /// The entries from `first_new` up to here were read, and have since been replaced.
+    /// These entries were read, and are known to have been replaced since. The range may be empty.
+    pub(super) first_replaced: Index,
     pub(super) last_replaced: Index,
+}
+
+impl Discontinuity {
+    /// The log continues with the first of the replaced entries.
+    pub(super) const fn replacing(first: Index, last: Index) -> Discontinuity {
+        Discontinuity { first_new: first, first_replaced: first, last_replaced: last }
+    }
 }
 
 impl LogSource {
@@ -84,15 +92,20 @@ impl LogSource {
     }
 
     fn open_node(name: &str, global: &GlobalArgs) -> Result<LogSource, CliError> {
-        let directory = load_config(global).and_then(|loaded| NodeDirectory::new(name, loaded));
-        // With --endpoints, raft.ini may describe another cluster.
-        let is_among_endpoints =
-            |directory: &NodeDirectory| global.endpoints.contains(&directory.node_address());
-        if !global.endpoints.is_empty() && !directory.as_ref().is_ok_and(is_among_endpoints) {
-            return LogSource::connect(global);
+        let directory = load_config(global).and_then(|it| NodeDirectory::new(name, it));
+        let directory = match directory {
+            Err(_) if !global.endpoints.is_empty() => return LogSource::connect(global),
+            result => result?,
+        };
+        let at_endpoints = directory.search_endpoints(global);
+        if let EndpointMatch::OtherNode(address) = at_endpoints {
+            return LogSource::connect(&GlobalArgs { endpoints: vec![address], ..global.clone() });
         }
-        let directory = directory?;
         let Err(problem) = directory.verify(global) else {
+            if let EndpointMatch::NoAnswer = at_endpoints {
+                let path = directory.path.display();
+                log::warn!("node {name} doesn't answer at --endpoints, so {path} is read instead");
+            }
             return Ok(LogFiles::from_path(directory.path)?.into());
         };
         let description = directory.describe(&problem);

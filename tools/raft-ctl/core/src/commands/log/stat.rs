@@ -49,6 +49,9 @@ struct StatJson<'a> {
     /// Whether there were too many prefixes to count all, so that their sums may be too low.
     approximate: bool,
     commit: Option<u64>,
+    /// How many entries the node compacted before they could be counted, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    skipped: Option<u64>,
 }
 
 #[derive(Serialize)]
@@ -70,6 +73,7 @@ struct LogStats {
     first: Option<(EntryHeader, EntryDate)>,
     last: Option<(EntryHeader, EntryDate)>,
     block_count: u64,
+    skipped_count: u64,
     types: SizeTally,
     users: SizeTally,
     /// Counts the bytes of keys and values, rather than of whole entries.
@@ -99,6 +103,7 @@ pub(super) fn run(
                 }
             }
             SourceItem::Compacted { first, last } => {
+                stats.skipped_count += last.next().0 - first.0;
                 log::warn!("entries {first}..{last}: {COMPACTED_MESSAGE}")
             }
             SourceItem::Corrupt { .. } => {}
@@ -189,6 +194,7 @@ impl LogStats {
                 .collect(),
             approximate: self.prefixes.is_approximate,
             commit: source.commit_index(),
+            skipped: Some(self.skipped_count).filter(|count| *count > 0),
         }
     }
 

@@ -91,24 +91,26 @@ impl OutageReporter {
 }
 
 fn print_discontinuity(
-    &Discontinuity { first_new, last_replaced }: &Discontinuity,
+    &Discontinuity { first_new, first_replaced, last_replaced }: &Discontinuity,
     source: &LogSource,
     lister: &mut EntryLister,
     out: &mut Output,
 ) -> Result<(), CliError> {
     let commit = source.commit_index().map_or(Index::ZERO, Index);
     lister.printer.print_late_commits(commit.min(first_new.previous()), out)?;
-    for (last, reason) in
-        [(last_replaced, REPLACED_MESSAGE), (source.base().index, COMPACTED_MESSAGE)]
-    {
-        if first_new <= last {
-            lister.printer.print_gap((first_new, last), reason, out)?;
+    for (first, last, reason) in [
+        (first_replaced, last_replaced, REPLACED_MESSAGE),
+        (first_new, source.base().index, COMPACTED_MESSAGE),
+    ] {
+        if first <= last {
+            lister.printer.print_gap((first, last), reason, out)?;
         }
     }
     Ok(())
 }
 
-/// Returns the index of the first of the last `args.lines` entries that match the filter.
+/// Returns the index of the first of the last `args.lines` entries that match the filter. If
+/// compacted entries may be among them, the listing starts early enough to report these.
 fn tail_start_index(
     source: &mut LogSource,
     filter: &EntryFilter,
@@ -119,8 +121,11 @@ fn tail_start_index(
     }
     let mut selector = build_selector(source, filter, &args.listing)?;
     let mut recent_matches = VecDeque::new();
+    let mut first_compacted = None;
     source.read(Index::ZERO..=MAX_INDEX, |item| {
-        if let SourceItem::Entry(stored) = item
+        if let SourceItem::Compacted { first, .. } = item {
+            first_compacted.get_or_insert(first);
+        } else if let SourceItem::Entry(stored) = item
             && selector.select(stored.entry, stored.date, stored.is_committed)?.is_some()
         {
             if recent_matches.len() as u64 == args.lines {
@@ -130,5 +135,7 @@ fn tail_start_index(
         }
         Ok(())
     })?;
-    Ok(recent_matches.front().copied().unwrap_or(source.last_index().next()))
+    let first_match = recent_matches.front().copied().unwrap_or(source.last_index().next());
+    let lacks_matches = (recent_matches.len() as u64) < args.lines;
+    Ok(first_compacted.filter(|_| lacks_matches).map_or(first_match, |gap| gap.min(first_match)))
 }
