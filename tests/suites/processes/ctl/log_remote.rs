@@ -5,7 +5,9 @@ use std::io::{self, BufRead, BufReader, Read};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::process::Stdio;
 use std::thread;
+use std::time::Duration;
 
+use raft_client::{Client, Options};
 use raft_test_cluster::harness::{
     Cluster, ClusterSpec, NO_LOG_RETENTION, ProcessOutput, assert_contains, copy_directory,
     data_files, find_in_file, flip_file_bit, make_leader, number_after, run, wait_until,
@@ -293,6 +295,38 @@ fn uncommitted_entries_are_read_compared_and_followed_without_a_leader() {
         assert_contains(&remote(&cluster, line).expect_code(0), &["equal: both hold entries 1.."]);
     }
     assert_contains(&remote(&cluster, "log diff 1 7").stderr, &["7 is neither a directory nor"]);
+}
+
+#[test]
+fn replacement_before_the_followed_entries_is_noticed() {
+    let mut cluster = Cluster::start_and_elect(&ClusterSpec::STABLE_LEADER);
+    make_leader(&cluster, 1);
+    put(&cluster, "balance 100");
+    cluster.wait_for_convergence();
+    cluster.node(2).kill();
+    cluster.node(3).kill();
+    // This is much more than a listing reads before its first entry.
+    let (value, timeout) = (vec![b'x'; 1 << 19], Duration::from_secs(2));
+    thread::scope(|scope| {
+        for _ in 0..30 {
+            let mut client = Client::new(Options { timeout, ..cluster.client_options([1]) });
+            let value = &value;
+            scope.spawn(move || assert!(client.put(b"filler", value).is_err()));
+        }
+    });
+    wait_until("the uncommitted entries", || {
+        cluster.status(1).is_some_and(|status| status.durable.0 >= status.commit.0 + 16)
+    });
+    write_remote_config(&cluster);
+    let mut tail = cluster.start_ctl("-c remote.ini -n 1 log tail -f --lines 1");
+    tail.wait_for_output("UNCOMMITTED?");
+
+    cluster.node(1).kill();
+    cluster.start_node(2);
+    cluster.start_node(3);
+    cluster.client().put_until_acked("balance", "200");
+    cluster.start_node(1);
+    tail.wait_for_outputs(&["never committed, and now replaced", r#""balance" = "200""#]);
 }
 
 #[test]
