@@ -301,21 +301,21 @@ fn uncommitted_entries_are_read_compared_and_followed_without_a_leader() {
 fn replacement_before_the_followed_entries_is_noticed() {
     let mut cluster = Cluster::start_and_elect(&ClusterSpec::STABLE_LEADER);
     make_leader(&cluster, 1);
-    put(&cluster, "balance 100");
+    // The larger the average entry, the fewer entries a listing reads before its first one.
+    let value = "x".repeat(1 << 19);
+    (0..32).for_each(|_| cluster.client().put_until_acked("filler", &value));
     cluster.wait_for_convergence();
     cluster.node(2).kill();
     cluster.node(3).kill();
-    // This is much more than a listing reads before its first entry.
-    let (value, timeout) = (vec![b'x'; 1 << 19], Duration::from_secs(2));
+    let timeout = Duration::from_secs(2);
     thread::scope(|scope| {
         for _ in 0..30 {
             let mut client = Client::new(Options { timeout, ..cluster.client_options([1]) });
-            let value = &value;
-            scope.spawn(move || assert!(client.put(b"filler", value).is_err()));
+            scope.spawn(move || assert!(client.put(b"balance", b"999").is_err()));
         }
     });
     wait_until("the uncommitted entries", || {
-        cluster.status(1).is_some_and(|status| status.durable.0 >= status.commit.0 + 16)
+        cluster.status(1).is_some_and(|status| status.durable.0 >= status.commit.0 + 30)
     });
     write_remote_config(&cluster);
     let mut tail = cluster.start_ctl("-c remote.ini -n 1 log tail -f --lines 1");
