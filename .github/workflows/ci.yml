@@ -26,10 +26,10 @@ jobs:
           persist-credentials: false
           # The upgrade tests build earlier releases from the history.
           fetch-depth: 0
-      - uses: actions/setup-node@v4
+      - uses: actions/setup-node@v5
         with:
           node-version: 20
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - run: git config --system --add safe.directory "$PWD"

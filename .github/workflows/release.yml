@@ -1,4 +1,4 @@
-# Publishes the tarballs, the image and the chart for a tag such as v1.2.3. docs/guide/how-to/containers.md lists what it needs.
+# Publishes the tarballs, the image and the chart for a tag such as v1.2.3. CONTRIBUTING.md lists what it needs.
 name: release
 
 on:
@@ -23,7 +23,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - name: Check that the tag is the version
@@ -39,7 +39,7 @@ jobs:
       - run: tools/packaging/release --no-soak x86_64
       - run: tools/packaging/release --no-soak aarch64
       - run: tools/containers/image target/packages/tarballs/*.tar.gz
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: packages
           if-no-files-found: error
@@ -58,7 +58,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v7
         with:
           name: packages
           path: target/packages
