@@ -25,6 +25,7 @@ const BASELINE_OFFSET: f64 = 4.0;
 const STYLES: (&str, &str) = (
     ".role{stroke-width:6;stroke-linecap:round}.follower{stroke:#8c959f}.candidate{stroke:#d4a72c}\
      .leader{stroke:#1a7f37}.down{stroke:#cf222e;stroke-width:2;stroke-dasharray:2 6}\
+     .exit{stroke:#cf222e;stroke-width:4}\
      .arrow{stroke:#0969da;stroke-width:2}.head{fill:#0969da}.dot{fill:#1f2328}.what{fill:#1f2328}",
     ".leader{stroke:#3fb950}.arrow{stroke:#4493f8}.head{fill:#4493f8}.dot{fill:#f0f6fc}\
      .what{fill:#f0f6fc}",
@@ -34,7 +35,7 @@ const STYLES: (&str, &str) = (
 pub(super) fn render_svg(events: &[Event]) -> String {
     let rows = build_rows(events);
     let nodes: BTreeSet<NodeId> =
-        rows.iter().flat_map(|row| [Some(row.event.node), row.lost_peer]).flatten().collect();
+        rows.iter().flat_map(|row| [Some(row.node), row.lost_peer]).flatten().collect();
     let lanes: BTreeMap<NodeId, f64> =
         nodes.into_iter().enumerate().map(|(index, node)| (node, lane_x(index))).collect();
     let sentence_x = lane_x(lanes.len());
@@ -50,11 +51,11 @@ pub(super) fn render_svg(events: &[Event]) -> String {
     }
     let start = rows.first().map_or(SystemTime::UNIX_EPOCH, |row| row.event.time);
     for (index, row) in rows.iter().enumerate() {
-        let x = lanes[&row.event.node];
+        let x = lanes[&row.node];
         let y = row_y(index);
         let seconds = row.event.time.duration_since(start).unwrap_or_default().as_secs_f64();
         svg.add_text((MARGIN, y + BASELINE_OFFSET), "", &format!("{seconds:.3} s"));
-        svg.add_element(format_args!("<circle class=\"dot\" cx=\"{x}\" cy=\"{y}\" r=\"4\"/>\n"));
+        draw_marker(&mut svg, (x, y), row.role);
         if let Some(&candidate_x) = row.voted_for.and_then(|candidate| lanes.get(&candidate)) {
             draw_arrow(&mut svg, (x, y), candidate_x);
         }
@@ -78,6 +79,18 @@ fn css_class(role: DisplayRole) -> &'static str {
         DisplayRole::Candidate => "role candidate",
         DisplayRole::Leader => "role leader",
         DisplayRole::Down => "role down",
+    }
+}
+
+/// Draws a cross where a node exits, and a dot for other events.
+fn draw_marker(svg: &mut Svg, (x, y): (f64, f64), role: DisplayRole) {
+    const ARM: f64 = 7.0;
+
+    if role == DisplayRole::Down {
+        svg.add_line("exit", (x - ARM, y - ARM), (x + ARM, y + ARM));
+        svg.add_line("exit", (x - ARM, y + ARM), (x + ARM, y - ARM));
+    } else {
+        svg.add_element(format_args!("<circle class=\"dot\" cx=\"{x}\" cy=\"{y}\" r=\"4\"/>\n"));
     }
 }
 
@@ -111,7 +124,7 @@ fn draw_lane(svg: &mut Svg, x: f64, rows: &[NarrativeRow<'_>], node: NodeId) {
     };
     let reports_node_lost = |index: &usize| rows[*index].lost_peer == Some(node);
     let mut node_rows: Vec<usize> =
-        (0..rows.len()).filter(|&index| rows[index].event.node == node).collect();
+        (0..rows.len()).filter(|&index| rows[index].node == node).collect();
     // The last segment ends at the bottom.
     let bottom = rows.len();
     node_rows.push(bottom);
@@ -177,6 +190,24 @@ mod tests {
     }
 
     #[test]
+    fn crash_is_shown_only_with_evidence() {
+        let shows_crash = |later: &[(u16, &str)]| {
+            let start = [(1, r#""role""#), (2, r#""connection_dropped","peer":1"#)];
+            let events = start.iter().chain(later);
+            let events: Vec<Event> =
+                events.map(|(node, fields)| test_event(*node, 0, (1, "leader"), fields)).collect();
+            render_svg(&events).contains("Node 1 is killed")
+        };
+        let closed_port =
+            (2, r#""leader_silent","leader":1,"reason":"the leader's port is closed""#);
+        let restart = (1, r#""node_started""#);
+        assert!(shows_crash(&[restart]) && shows_crash(&[closed_port]));
+        assert!(!shows_crash(&[]));
+        assert!(!shows_crash(&[closed_port, (1, r#""stopped""#), restart]));
+        assert!(!shows_crash(&[(1, r#""peer_silent","peer":2"#), restart]));
+    }
+
+    #[test]
     fn diagram_shows_failover_after_leader_is_killed() {
         // (node, term, role, event name, further JSON fields)
         let events = [
@@ -198,9 +229,10 @@ mod tests {
         });
         let rows = build_rows(&events);
         let actions: Vec<String> =
-            rows.iter().map(|row| format!("{} {}", row.event.node, row.action)).collect();
+            rows.iter().map(|row| format!("{} {}", row.node, row.action)).collect();
         let expected = [
             "1 has the votes of a majority and leads term 1",
+            "1 is killed, or crashes",
             "2 loses its connection to node 1",
             "2 has no leader. It asks who would vote for it in term 2",
             "2 begins term 2 and asks for votes",
@@ -213,7 +245,7 @@ mod tests {
         let svg = render_svg(&events);
         // The leader's lane ends where its connection is lost, and is dashed until the node
         // restarts.
-        let [start_y, lost_y, restart_y] = [0, 1, 7].map(row_y);
+        let [start_y, lost_y, restart_y] = [0, 1, 8].map(row_y);
         let x = format!("{FIRST_LANE_X:.1}");
         assert!(
             svg.contains(&format!("role leader\" d=\"M{x} {start_y:.1}L{x} {lost_y:.1}")),

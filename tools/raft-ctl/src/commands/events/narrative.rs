@@ -22,6 +22,8 @@ pub(super) enum DisplayRole {
 /// One event of the narrative.
 pub(super) struct NarrativeRow<'a> {
     pub(super) event: &'a Event,
+    /// The node that recorded the event, unless the row is about a peer's crash.
+    pub(super) node: NodeId,
     /// What the node does: the text that follows "Node 2".
     pub(super) action: String,
     /// The node's role from now on.
@@ -43,11 +45,11 @@ pub(crate) struct NarrativeStep {
 
 impl<'a> NarrativeRow<'a> {
     fn new(event: &'a Event, role: DisplayRole, action: String) -> NarrativeRow<'a> {
-        NarrativeRow { event, action, role, voted_for: None, lost_peer: None }
+        NarrativeRow { event, node: event.node, action, role, voted_for: None, lost_peer: None }
     }
 
     pub(super) fn sentence(&self) -> String {
-        format!("Node {} {}.", self.event.node, self.action)
+        format!("Node {} {}.", self.node, self.action)
     }
 }
 
@@ -55,7 +57,7 @@ impl<'a> NarrativeRow<'a> {
 pub(crate) fn latest_steps(events: &[Event], limit: usize) -> Vec<NarrativeStep> {
     let to_step = |row: &NarrativeRow<'_>| NarrativeStep {
         time: humantime::format_rfc3339_millis(row.event.time).to_string(),
-        node: row.event.node.number(),
+        node: row.node.number(),
         term: row.event.term,
         voted_for: row.voted_for.map(NodeId::number),
         sentence: row.sentence(),
@@ -69,13 +71,18 @@ pub(super) fn build_rows(events: &[Event]) -> Vec<NarrativeRow<'_>> {
     // The nodes already shown as down. A node is removed when it gets a row of its own again.
     let mut known_down = BTreeSet::new();
     let mut rows = Vec::new();
-    for event in events {
+    for (index, event) in events.iter().enumerate() {
         let Some(row) = row_for_event(event, roles.get(&event.node).copied()) else { continue };
         if let Some(peer) = row.lost_peer {
             // All nodes lose their connections to that peer. Only the first loss is shown.
             let is_first_loss = known_down.insert(peer);
             if !is_first_loss {
                 continue;
+            }
+            if roles.contains_key(&peer) && has_crashed(peer, &events[index..]) {
+                let action = "is killed, or crashes".to_owned();
+                let crash = NarrativeRow::new(event, DisplayRole::Down, action);
+                rows.push(NarrativeRow { node: peer, ..crash });
             }
         }
         if row.role == DisplayRole::Down {
@@ -87,6 +94,23 @@ pub(super) fn build_rows(events: &[Event]) -> Vec<NarrativeRow<'_>> {
         rows.push(row);
     }
     rows
+}
+
+/// Whether the events since the loss of a connection to `node` show that it exited without shutting
+/// down. A node that shuts down, or is only cut off, records further events.
+fn has_crashed(node: NodeId, later_events: &[Event]) -> bool {
+    if let Some(next) = later_events.iter().find(|event| event.node == node) {
+        return next.kind() == Some(LogEvent::NodeStarted);
+    }
+    let reports_closed_port = |event: &Event| {
+        event.node_detail("leader") == Some(node)
+            && role_change_reason(event) == Some(RoleChangeReason::LeaderPortClosed)
+    };
+    later_events.iter().any(reports_closed_port)
+}
+
+fn role_change_reason(event: &Event) -> Option<RoleChangeReason> {
+    RoleChangeReason::parse(event.detail("reason")?.as_str()?)
 }
 
 /// Returns `None` if the event isn't part of the narrative. `previous_role` is `None` for a node's
@@ -129,8 +153,7 @@ fn row_for_event(event: &Event, previous_role: Option<DisplayRole>) -> Option<Na
 
 fn row_for_role_change(event: &Event, previous_role: DisplayRole) -> Option<NarrativeRow<'_>> {
     let term = event.term.unwrap_or_default();
-    let reason =
-        event.detail("reason").and_then(|reason| RoleChangeReason::parse(reason.as_str()?));
+    let reason = role_change_reason(event);
     let (role, action) = match event.role.as_deref() {
         Some("pre_candidate") => {
             let next_term = term + 1;
