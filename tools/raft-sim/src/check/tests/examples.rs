@@ -2,10 +2,12 @@
 //!
 //! The builder's methods take the call and return times first, and the log index last:
 //!
-//! - `put(called_us, returned_us, value, version, index)`, and likewise `increment`\n-
-//!   `get(called_us, returned_us, item(value, version, mod_index), index)`\n- `delete(called_us,
-//!   returned_us, existed, index)`\n\nA call can also be split into `start_*(called_us,
-//!   ..)` and `finish_*(returned_us, index, response)`.
+//! - `put(called_us, returned_us, value, version, index)`, and likewise `increment`
+//! - `get(called_us, returned_us, item(value, version, mod_index), index)`
+//! - `delete(called_us, returned_us, existed, index)`
+//!
+//! A call can also be split into `start_*(called_us, ..)` and
+//! `finish_*(returned_us, index, response)`.
 
 use raft_model::Index;
 use raft_state::kv::{ExpectedState, Operation, PageItem, PreviousState, Response, Scan};

@@ -3,9 +3,9 @@
 //!
 //! Complete calls take their call and return times first, and the log index last:
 //!
-//! - `put(called_us, returned_us, value, version, index)`, and likewise `increment`\n-
-//!   `get(called_us, returned_us, item(value, version, mod_index), index)`\n- `delete(called_us,
-//!   returned_us, existed, index)`
+//! - `put(called_us, returned_us, value, version, index)`, and likewise `increment`
+//! - `get(called_us, returned_us, item(value, version, mod_index), index)`
+//! - `delete(called_us, returned_us, existed, index)`
 
 use raft_state::kv::{ExpectedState, Operation, PreviousState, Response};
 
