@@ -4,9 +4,9 @@
 //! Usage: `cargo bench --bench snapshots -- [KEYS] [SECONDS] [ROUNDS]`. The defaults are one
 //! million keys, 10 seconds per measurement, and 3 rounds.
 //!
-//! The cluster is a single node, consisting of its driver (the I/O-free server logic), log thread
-//! and file thread, on a real disk in the build directory. There is no network: the benchmark
-//! creates the requests and counts the replies itself, outside the measured time.
+//! The cluster is a single node, consisting of its driver, log thread and file thread, on a real
+//! disk in the build directory. There is no network: the benchmark creates the requests and counts
+//! the replies itself, outside the measured time.
 
 mod node;
 mod timing;

@@ -1,5 +1,5 @@
-//! A single-node cluster without a network: a driver (the I/O-free server logic), the log thread
-//! that appends entries, and the file thread that writes snapshots.
+//! A single-node cluster without a network: a driver, the log thread that appends entries, and the
+//! file thread that writes snapshots.
 
 use std::collections::VecDeque;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Fuzzes the decoding of etcd gRPC request bodies in the `raft-gate` proxy.
+//! Fuzzes the decoding of etcd gRPC request bodies in the gate.
 
 #![no_main]
 

@@ -33,6 +33,8 @@
 //!   and needs a new client.
 //! - [`Pipeline`] keeps many writes in flight, each applied exactly once.
 //!
+//! Keys and sessions expire by *log time*, the timestamp that the leader puts into each entry.
+//!
 //! [`rules`] is the sans-I/O version of the client, for applications with their own event loop.
 
 #[cfg(feature = "tls")]

@@ -1,6 +1,6 @@
-//! The catalog of the files in an archive (a continuous backup), and the recovery windows that
-//! follow from their names. A log file holds the entries in `(after, last]`. Small log files, the
-//! *originals*, are later merged into one.
+//! The catalog of the files in an archive, and the recovery windows that follow from their names. A
+//! log file holds the entries in `(after, last]`. Small log files, the *originals*, are later
+//! merged into one.
 //!
 //! Log files may overlap, because two archivers may run at once, and an archiver retries a write
 //! whose outcome is unknown. Committed entries are identical in all of them.
@@ -25,8 +25,7 @@ pub(super) const MAX_CLOCK_SKEW: Duration = Duration::from_secs(5);
 /// if the next listing has it too.
 const MAX_LISTING_ATTEMPTS: usize = 4;
 
-/// The files of one timeline (the archive starts a new one whenever all nodes are rolled back).
-/// Each list of names is sorted by log index.
+/// The files of one timeline. Each list of names is sorted by log index.
 #[derive(Default, Debug)]
 pub struct Catalog {
     /// Everything before this entry has expired, so it may be missing.

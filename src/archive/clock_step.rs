@@ -1,9 +1,8 @@
 //! Finds where the clock that dates an archive was stepped.
 //!
-//! Wall-clock time and log time (the timestamp in each entry) advance together, except that log time
-//! stops during an outage. So a *jump* of the wall clock against log time is either an outage,
-//! during which the state didn't change, or a *step*, which skips or repeats times. A jump backward
-//! is always a step.
+//! Wall-clock time and log time advance together, except that log time stops during an outage. So a
+//! *jump* of the wall clock against log time is either an outage, during which the state didn't
+//! change, or a *step*, which skips or repeats times. A jump backward is always a step.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -1,9 +1,9 @@
 //! Determines the wall-clock time of archived entries.
 //!
 //! That is the entry's date, the leader's wall clock as the log records it. An entry without a date
-//! has only *log time*, the leader's timestamp, which stops during an outage. A file's name maps log
-//! time to wall-clock time. The mapping is exact, unless there was an outage between a write and its
-//! archiving. The file names before and after the outage then give bounds.
+//! has only log time, which stops during an outage. A file's name maps log time to wall-clock time.
+//! The mapping is exact, unless there was an outage between a write and its archiving. The file
+//! names before and after the outage then give bounds.
 
 use raft_model::EntryRef;
 

@@ -1,5 +1,5 @@
-//! The error types of the archive (the continuous backup). A problem with a single file is a
-//! [`FileError`], which other files may compensate for. Any other failure is an [`ArchiveError`].
+//! The error types of the archive. A problem with a single file is a [`FileError`], which other
+//! files may compensate for. Any other failure is an [`ArchiveError`].
 
 use std::fmt;
 use std::io::{self, ErrorKind};
@@ -41,7 +41,6 @@ pub enum ArchiveError {
     Empty(String),
     #[error("the archive doesn't have {point}")]
     NotArchived { point: RestorePoint, periods: Vec<RestorablePeriod> },
-    /// Each rollback of all nodes starts a new *timeline*, a separate set of files.
     #[error("the nodes were rolled back, so timelines {} and {} both have {point}", .timelines[0], .timelines[1])]
     AmbiguousTimeline { point: RestorePoint, timelines: [u32; 2] },
     /// The clock has skipped or repeated `time`.

@@ -1,5 +1,5 @@
-//! The names of the files in an archive (a continuous backup). A name encodes all the metadata that
-//! the *archiver*, the process that writes them, needs, since it can't read encrypted files.
+//! The names of the files in an archive. A name encodes all the metadata that the archiver needs,
+//! since it can't read encrypted files.
 
 use raft_model::{EntryRef, Hash128, Index, LogId, Term};
 use raft_wire::MAX_COUNTER;
@@ -45,8 +45,7 @@ pub struct FileName {
     /// The index before the file's first entry: the file covers the entries in `(after, last]`.
     pub after: Index,
     pub last: LogId,
-    /// A time at which `last` was the cluster's latest entry, as both wall-clock time and log time
-    /// (the clock that timestamps entries).
+    /// A time at which `last` was the cluster's latest entry, as both wall-clock time and log time.
     pub timestamp: DualTimestamp,
     pub cluster_hash: ClusterHash,
     pub tag: FileTag,

@@ -1,5 +1,5 @@
-//! Reads the *dates* of an archived log: the leader's wall clock, which the log records as an offset
-//! from log time (the timestamp in each entry).
+//! Reads the *dates* of an archived log: the leader's wall clock, which the log records as an
+//! offset from log time.
 //!
 //! Each checkpoint repeats the current offset, with the first entry to which it applies. So a search
 //! from the end of the log finds all offsets, and skips nearly all files.

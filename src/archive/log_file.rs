@@ -1,6 +1,5 @@
-//! The encoding of the log files in an archive (a continuous backup). A file contains either
-//! entries, or other log files that were merged into it. Its name says that it covers the entries
-//! in `(after, last]`.
+//! The encoding of the log files in an archive. A file contains either entries, or other log files
+//! that were merged into it. Its name says that it covers the entries in `(after, last]`.
 
 use bytes::{BufMut, Bytes};
 use raft_model::{Batch, ByteReader, DecodeError, EntryRef, Index, MAX_ENTRY_BYTES, PutBytes};

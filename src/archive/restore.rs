@@ -1,8 +1,7 @@
 //! Point-in-time recovery: loads a full backup and replays log files up to a restore point.
 //!
-//! A *recovery window* is a full backup with the contiguous entries after it. It ends at a *gap*
-//! (entries that the archiver skipped) or a *hole* (entries that the archive lost). A new
-//! *timeline* starts whenever all nodes are rolled back.
+//! A *recovery window* is a full backup with the contiguous entries after it. It ends at a gap or a
+//! hole.
 //!
 //! A log file's name says that it covers the entries in `(after, last]`. A *restore point* is an
 //! index or a wall-clock time, and `point.cmp_moment(..)` is `Less` if the point is before the
@@ -32,8 +31,7 @@ pub struct RestoreOutcome {
     /// The last restored entry, and when it was created.
     pub index: Index,
     pub timestamp: DualTimestamp,
-    /// The log time (the clock of the entries' timestamps) at the restore point, if that is after
-    /// the last restored entry.
+    /// The log time at the restore point, if that is after the last restored entry.
     pub idle_until: Option<LogTime>,
     /// Whether the next entry's time is uncertain, and may be before the requested time.
     pub may_lack_entries: bool,

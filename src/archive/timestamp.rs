@@ -1,5 +1,4 @@
-//! Timestamps on an archive's two clocks: wall-clock time, and log time (the leader's timestamp in
-//! each entry).
+//! Timestamps on an archive's two clocks: wall-clock time, and log time.
 
 use std::cmp::Ordering;
 use std::fmt;

@@ -38,7 +38,7 @@ use raft_state::machine::{Error, Machine, StateMachine};
 use raft_storage::{Disk, MACHINE_DIRECTORY, RealDisk};
 use supervisor::{EventChannel, LaunchPlan};
 
-/// The executable of the gate, the Redis/etcd proxy.
+/// The executable of the gate.
 const GATE_PROGRAM: &str = "raft-gate";
 
 /// Runs this program as a node with the `raft` command line: `-c raft.ini -n 3`, `--all` and so on.

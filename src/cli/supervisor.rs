@@ -1,5 +1,5 @@
-//! The supervisor for `--all`, `--gate` and `--single`. It runs nodes and a gate (the Redis/etcd
-//! proxy) as child processes, and merges their logs.
+//! The supervisor for `--all`, `--gate` and `--single`. It runs nodes and a gate as child
+//! processes, and merges their logs.
 //!
 //! The supervisor exits when its last node does, with that node's exit code. So a service manager
 //! or container engine can treat a node with a gate like a plain node.

@@ -95,8 +95,8 @@ impl From<PreviousState<'_>> for StepResult {
 pub enum KeyExpiry {
     /// The key doesn't expire.
     Permanent,
-    /// The key expires at this log time (the leader-assigned clock).
-    /// [`ReadResponse::log_time`](super::ReadResponse::log_time) is the current log time.
+    /// The key expires at this log time. [`ReadResponse::log_time`](super::ReadResponse::log_time)
+    /// is the current log time.
     Until(LogTime),
     /// The key expires with the named session.
     WithSession(Vec<u8>),

@@ -47,7 +47,7 @@ pub struct Raft {
     pub(super) now: Time,
     pub(super) rng: TimeoutRng,
     pub(super) timers: Timers,
-    /// The source of *log time*, the timestamp in each entry.
+    /// The source of log time.
     pub(super) clock: LogClock,
     /// Whether the caller has been blocking all client writes for a long time.
     pub(super) are_writes_blocked: bool,

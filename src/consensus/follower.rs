@@ -272,8 +272,8 @@ impl Raft {
     /// Sends the pending replies to the leader, and the durable index if it has advanced.
     pub(super) fn send_pending_replies(&mut self) {
         let (log, durable) = (&self.log, self.durability.durable_index());
-        // An abstaining node (one that may have lost state) only acknowledges committed entries.
-        // That reports its progress without affecting any commit.
+        // An abstaining node only acknowledges committed entries. That reports its progress without
+        // affecting any commit.
         let durable = if self.is_abstaining() { durable.min(self.commit_index) } else { durable };
         let Role::Follower(follower_state) = &mut self.role else { return };
         let Some(leader) = follower_state.leader else { return };

@@ -152,8 +152,8 @@ pub enum Input {
         /// promoted once all of them have caught up.
         members: Vec<MemberInfo>,
     },
-    /// Record the incarnation of an initial member that was absent at bootstrap (a *vacancy*) and
-    /// has now connected. The core responds with [`Output::Proposed`] or [`Output::Rejected`].
+    /// Record the incarnation of an initial member that was absent at bootstrap and has now
+    /// connected. The core responds with [`Output::Proposed`] or [`Output::Rejected`].
     FillVacancy {
         /// Returned with the response.
         token: RequestToken,

@@ -77,7 +77,7 @@ pub enum MembershipChangeError {
         /// The size of a majority.
         needed: usize,
     },
-    /// A member with the same node id and incarnation (data directory id) was removed earlier.
+    /// A member with the same node id and incarnation was removed earlier.
     #[error("node {id} was a member before, and needs a new data directory", id = .0.id)]
     PreviouslyRemoved(Member),
     /// A node id may be listed twice only as a voter and a learner, with different incarnations.
@@ -91,8 +91,7 @@ pub enum MembershipChangeError {
     /// A member has no address, or one that is too long.
     #[error("the address of node {0} is empty or longer than {MAX_ADDRESS_BYTES} bytes")]
     InvalidAddress(NodeId),
-    /// A member has no incarnation, and isn't an existing vacancy (an initial member that hasn't
-    /// joined yet).
+    /// A member has no incarnation, and isn't an existing vacancy.
     #[error("node {0} has no incarnation")]
     MissingIncarnation(NodeId),
     /// A member is neither a voter nor a learner.

@@ -91,8 +91,8 @@ impl LeaderState {
 impl Raft {
     pub(super) fn on_heartbeat_timeout(&mut self) {
         self.timers.set(Timer::Heartbeat, self.now + self.config.heartbeat_interval);
-        // Log time, the clock by which TTLs expire, only advances while clients can renew their
-        // TTLs. They can't while a new leader is applying earlier entries.
+        // Log time only advances while clients can renew their TTLs. They can't while a new leader
+        // is applying earlier entries.
         if let Role::Leader(leader_state) = &self.role
             && self.last_applied >= leader_state.term_start_index
             && !self.are_writes_blocked

@@ -1,5 +1,4 @@
-//! Read-only accessors for the state of the core (the Raft state machine), used for monitoring and
-//! by the rest of the node.
+//! Read-only accessors for the state of the core, used for monitoring and by the rest of the node.
 
 use std::time::Duration;
 
@@ -256,9 +255,9 @@ impl Raft {
         self.log.estimated_cache_bytes()
     }
 
-    /// The current *log time*, the clock with which the leader timestamps entries. On the leader,
-    /// this is the time that a new entry would carry. On other nodes it is the latest time
-    /// announced by the latest leader, a lower bound on that leader's clock.
+    /// The current log time. On the leader, this is the time that a new entry would carry. On other
+    /// nodes it is the latest time announced by the latest leader, a lower bound on that leader's
+    /// clock.
     #[must_use]
     pub fn log_time(&self) -> LogTime {
         match self.role {

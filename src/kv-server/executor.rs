@@ -1,9 +1,9 @@
-//! Executes Redis command batches and etcd requests for the driver (the node's request-handling
-//! layer), checks their users' permissions, and encodes the replies.
+//! Executes Redis command batches and etcd requests for the driver, checks their users'
+//! permissions, and encodes the replies.
 //!
-//! A read is first tried inline, on the event loop. If it is too expensive, it is rerun as a *job*
-//! on the executor thread. Writes always run as a job, on a clone of the state. Each write produces
-//! a log entry that holds its effects, and a reply that the driver withholds until that entry is
+//! A read is first tried inline, on the event loop. If it is too expensive, it is rerun as a job on
+//! the executor thread. Writes always run as a job, on a clone of the state. Each write produces a
+//! log entry that holds its effects, and a reply that the driver withholds until that entry is
 //! applied.
 
 mod write;
@@ -74,8 +74,8 @@ pub(super) fn decode_session(
     Ok((SessionHeader::decode(&mut reader)?, reader.offset()))
 }
 
-/// The clock for `SLOWLOG`. It is only read for gates (`raft-gate` proxies) that request
-/// slow-command reports, which simulated gates don't.
+/// The clock for `SLOWLOG`. It is only read for gates that request slow-command reports, which
+/// simulated gates don't.
 fn slowlog_clock() -> Duration {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
     START.elapsed()

@@ -1,5 +1,5 @@
-//! The leader's registry of gates (`raft-gate` proxies) that emulate Redis Sentinel. A group's
-//! *roster* lists its gates in the order in which they take over as the Redis master.
+//! The leader's registry of gates that emulate Redis Sentinel. A group's *roster* lists its gates
+//! in the order in which they take over as the Redis master.
 //!
 //! The registry is only in memory, so it works even when the store is full, and no command can read
 //! or modify it. A gate only sees the gates of its own user. Gates therefore need no privileges,

@@ -3,9 +3,8 @@
 //! memory accounting, and the execution of Redis commands and etcd requests, which arrive through
 //! gates (`raft-gate` proxies).
 //!
-//! The driver, the node's request-handling layer, calls a `StoreService` through the
-//! `MachineService` trait, which documents the contract of each method. The service has three
-//! nested layers, from the outside in:
+//! The driver calls a `StoreService` through the `MachineService` trait, which documents the
+//! contract of each method. The service has three nested layers, from the outside in:
 //!
 //! | Type | What it adds |
 //! |---|---|
@@ -309,9 +308,8 @@ impl MachineService for StoreService {
     }
 
     fn might_read_expired(&self, query: &[u8], now: LogTime) -> bool {
-        // An update of a gate's link (its stream of Redis notifications) reads no keys. An etcd
-        // read reflects one revision, so, as in etcd, a key stays visible until the entry that
-        // deletes it.
+        // An update of a gate's link reads no keys. An etcd read reflects one revision, so, as in
+        // etcd, a key stays visible until the entry that deletes it.
         !LinkUpdate::matches_tag(query)
             && !executor::is_etcd_request(query)
             && self.state_machine.might_show_expired(query, now)

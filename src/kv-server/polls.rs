@@ -1,6 +1,5 @@
 //! Long polls for changes. A client requests the changes from some log index on, and waits briefly
-//! if that entry doesn't exist yet. A gate (the `raft-gate` proxy) serves all of its etcd watches
-//! with a few such polls.
+//! if that entry doesn't exist yet. A gate serves all of its etcd watches with a few such polls.
 //!
 //! A poll waits in a queue until its first entry is applied, or [`POLL_TIMEOUT`] has passed. It
 //! then gets one response and is removed. The response's `through` field is the last entry whose

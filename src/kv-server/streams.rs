@@ -1,14 +1,14 @@
 //! Dispatches and schedules *streams*: requests that outlive the event loop iteration in which they
-//! arrive. These are scans, watches, etcd polls, and the links over which gates (`raft-gate`
-//! proxies) receive Redis notifications.
+//! arrive. These are scans, watches, etcd polls, and the links over which gates receive Redis
+//! notifications.
 //!
 //! Each kind of stream has its own module, and its own field in `StoreService`: `scans`, `watches`,
 //! `polls`, and `hub` for the links. The last three read changes from `history`, which holds the
 //! recently applied entries.
 //!
-//! This module forwards the calls of the driver (the node's request-handling layer) to them, and
-//! divides each iteration's work among them: every tick refills a [`StreamBudget`], which is then
-//! spent on newly applied entries and on pending replies.
+//! This module forwards the calls of the driver to them, and divides each iteration's work among
+//! them: every tick refills a [`StreamBudget`], which is then spent on newly applied entries and on
+//! pending replies.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -38,8 +38,8 @@ const CATCH_UP_COMPARISONS_PER_ITERATION: usize = 1 << 16;
 /// this much. Every reply is charged a fixed overhead.
 const EVENT_BYTES_PER_ITERATION: usize = 2 << 20;
 
-/// How long the change journal (the store's record of old values) keeps compacted changes after an
-/// etcd compaction. An up-to-date watch may not have polled them yet.
+/// How long the change journal keeps compacted changes after an etcd compaction. An up-to-date
+/// watch may not have polled them yet.
 const COMPACTION_DELAY: Duration = Duration::from_secs(5);
 
 /// The number of compacted changes that each iteration drops once `COMPACTION_DELAY` has passed.

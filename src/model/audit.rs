@@ -21,7 +21,7 @@ pub struct AuditActor {
     pub user: String,
     /// The client's host and port.
     pub address: String,
-    /// `USER@ADDRESS` of the proxy (`raft-gate`) or administrator that acts on the client's behalf.
+    /// `USER@ADDRESS` of the gate or administrator that acts on the client's behalf.
     pub via: String,
 }
 

@@ -86,8 +86,7 @@ struct BootstrapEntryInner {
 /// distinguishes two clusters even if raft.ini gives them the same name and id.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HistoryId {
-    /// The hash of the bootstrap entry, which includes the incarnations (random data directory ids)
-    /// of the initial members.
+    /// The hash of the bootstrap entry, which includes the incarnations of the initial members.
     pub hash: u128,
     /// When the cluster was bootstrapped, according to the bootstrap node's clock.
     pub created_at: LogTime,

@@ -1,5 +1,5 @@
-//! Converts the log time of entries (the leader's timestamp in each entry) to wall-clock time,
-//! using the clock offsets that leaders record in the log.
+//! Converts the log time of entries to wall-clock time, using the clock offsets that leaders record
+//! in the log.
 
 use std::collections::BTreeMap;
 

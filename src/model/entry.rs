@@ -74,8 +74,7 @@ pub struct EntryHeader {
     pub kind: EntryKind,
     /// The entry's term and index.
     pub id: LogId,
-    /// The log time at which the leader created the entry. Log time is the leader-assigned clock by
-    /// which keys and sessions expire.
+    /// The log time at which the leader created the entry.
     pub time: LogTime,
 }
 

@@ -1,7 +1,7 @@
 //! The trailer that follows a snapshot in a file written by `etcdctl snapshot save`.
 //!
-//! `etcdctl` accepts only whole sectors followed by their SHA-256. The proxy, `raft-gate`,
-//! therefore appends zero padding, a marker with the snapshot's length, and the hash.
+//! `etcdctl` accepts only whole sectors followed by their SHA-256. The gate therefore appends zero
+//! padding, a marker with the snapshot's length, and the hash.
 
 const SECTOR_BYTES: u64 = 512;
 

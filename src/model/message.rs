@@ -14,8 +14,8 @@ pub struct Message {
     /// AppendEntries and InstallSnapshot.
     #[doc(alias("candidateId", "candidate_id", "leaderId", "leader_id"))]
     pub from: Member,
-    /// The recipient. A node drops messages addressed to another incarnation (data directory) of
-    /// itself before it checks their term.
+    /// The recipient. A node drops messages addressed to another incarnation of itself before it
+    /// checks their term.
     pub to: Member,
     /// The sender's `currentTerm`. It is durable before the message is sent.
     pub term: Term,

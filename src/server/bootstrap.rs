@@ -5,8 +5,7 @@
 //! Each node stores the same bytes before it participates.
 //!
 //! With `--form` or `InMemoryStorage` a quorum is enough: the lowest voter that is up bootstraps
-//! the cluster, and each absent node gets a *vacancy*, a member slot without an incarnation (the id
-//! of a data directory).
+//! the cluster, and each absent node gets a *vacancy*, a member slot without an incarnation.
 //!
 //! A cluster is *undecided* until it commits an entry after the bootstrap entry, and until then a
 //! node may abandon it. So if two nodes bootstrap a cluster concurrently, one cluster yields to the
@@ -30,7 +29,7 @@ use raft_wire::{HelloRejection, MissingNode};
 /// incarnation.
 const SETTLE_DELAY: Duration = Duration::from_secs(1);
 
-/// The first epoch (generation) of every cluster. Epoch 0 means no cluster.
+/// The first epoch of every cluster. Epoch 0 means no cluster.
 const FIRST_EPOCH: Epoch = Epoch(1);
 
 /// Explains why a quorum hasn't bootstrapped the cluster. Displayed next to the lowest voter that
@@ -46,8 +45,8 @@ const LOCAL_JOIN_HINT: &str = "was started with --join, so it doesn't bootstrap 
                                though all nodes of raft.ini are up and in no cluster: for a new \
                                cluster, start it without --join";
 
-/// Displayed when all nodes are up and empty, and a peer is the founder. The peer's hello (its
-/// handshake message) doesn't reveal whether it was started with `--join`.
+/// Displayed when all nodes are up and empty, and a peer is the founder. The peer's hello doesn't
+/// reveal whether it was started with `--join`.
 const PEER_JOIN_HINT: &str = "bootstraps the cluster, now that all nodes are up; if it doesn't, \
                               it was started with --join: start it without that flag";
 
@@ -110,8 +109,8 @@ pub(crate) struct Bootstrapper {
     /// The members that reject this node, and why. Tracked separately because they keep dialing
     /// this node and disconnecting, and the disconnect is less informative than the rejection.
     rejections: BTreeMap<NodeId, (HelloRejection, String)>,
-    /// The highest feature level (the version of the replicated behaviour) supported by this node
-    /// and by each peer that has connected since startup.
+    /// The highest feature level supported by this node and by each peer that has connected since
+    /// startup.
     feature_levels: BTreeMap<NodeId, (Member, u32)>,
     /// When a node last connected or disconnected.
     peers_changed_at: Time,

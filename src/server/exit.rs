@@ -30,7 +30,7 @@ pub enum ExitReason {
     #[error("{0}; the node must start again")]
     Restart(String),
     /// The data directory was replaced while the node ran. The new one may belong to another
-    /// cluster, so a gate (the Redis and etcd proxy) that is bound to this node must restart too.
+    /// cluster, so a gate that is bound to this node must restart too.
     #[error(
         "{0} was deleted or replaced while the node ran; start the node again on what is there now"
     )]

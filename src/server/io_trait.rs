@@ -30,7 +30,7 @@ pub trait Io {
     /// The monotonic time, measured from an arbitrary instant before startup.
     fn now(&self) -> Time;
 
-    /// The wall-clock time, from which log time (the timestamp in each entry) is derived.
+    /// The wall-clock time, from which log time is derived.
     fn wall_time(&self) -> LogTime;
 
     /// The calling thread's cumulative scheduler statistics, if the system provides them.

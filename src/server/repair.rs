@@ -45,8 +45,7 @@ impl LogProvider for RepairClient {
         Ok(RemoteLog { term, leads, last, behind: after, entries })
     }
 
-    /// Fetches the peer's lineage, the recent terms of its log, which reveals whether two logs have
-    /// forked.
+    /// Fetches the peer's lineage, which reveals whether two logs have forked.
     fn fetch_lineage(&mut self) -> Result<PeerLineage, String> {
         let response = match self.client.idle_client().admin_request(&AdminRequest::PeerState) {
             // Releases up to 0.10 don't support this request.

@@ -52,7 +52,7 @@ pub enum ReplayRequest {
     Hash,
     /// Write a snapshot to this empty file, and return its state hash.
     Save(PathBuf),
-    /// Advance log time, the replicated clock by which keys expire, without applying an entry.
+    /// Advance log time without applying an entry.
     AdvanceTime(LogTime),
 }
 

@@ -81,7 +81,7 @@ pub enum StorageError {
         path: PathBuf,
         /// The node that owns the directory.
         found: NodeId,
-        /// The directory's incarnation (its random id).
+        /// The directory's incarnation.
         incarnation: Incarnation,
         /// The node that tried to open the directory.
         expected: NodeId,
@@ -100,15 +100,14 @@ pub enum StorageError {
     /// There is no data directory at this path.
     #[error("{}: not the data directory of a node: it has no identity file", path.display())]
     NoDirectory { path: PathBuf },
-    /// The directory has changed since a new epoch (cluster generation) was planned.
+    /// The directory has changed since a new epoch was planned.
     #[error("{}: {reason}; nothing was changed here", path.display())]
     Changed {
         path: PathBuf,
         /// How the directory differs from the plan.
         reason: String,
     },
-    /// Data must be quarantined (moved aside for an operator), but the limit on quarantine
-    /// directories has been reached.
+    /// Data must be quarantined, but the limit on quarantine directories has been reached.
     #[error(
         "{}: the node must quarantine data again, but already has {directories} quarantine \
          directories; nothing was changed: move them off this volume, and start the node again. \

@@ -1,8 +1,7 @@
 //! Administrative requests, which address the node itself rather than its state machine. They are
 //! sent as read queries, which every protocol version supports.
 //!
-//! Some come from a *gate* (the `raft-gate` proxy) or an *archiver* (the process that runs the
-//! continuous backup).
+//! Some come from a gate or an archiver.
 
 use bytes::Bytes;
 use raft_model::{AuditRecord, ByteReader, DecodeError, Index, PutBytes};

@@ -1,5 +1,4 @@
-//! Status messages about the continuous backup, exchanged between a node and an *archiver*: the
-//! process that copies the log to the backup archive.
+//! Status messages about the continuous backup, exchanged between a node and an archiver.
 
 use std::time::Duration;
 

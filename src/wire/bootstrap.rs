@@ -1,5 +1,4 @@
-//! The messages by which the initial members of a cluster distribute the *bootstrap entry*, the
-//! first entry of the log.
+//! The messages by which the initial members of a cluster distribute the bootstrap entry.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use raft_model::{Batch, BootstrapEntry, ByteReader, ClusterId};

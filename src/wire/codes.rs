@@ -1,7 +1,6 @@
 //! The error codes with which a node rejects a request or a connection.
 //!
-//! An *incarnation* is the random id of a node's data directory, and the *boot count* is the number
-//! of starts on that directory. docs/internals/rollback-protocol.md explains the checks that use them.
+//! docs/internals/rollback-protocol.md explains the checks that use incarnations and boot counts.
 
 /// Declares the codes for rejected requests. Each row has: variant, number, name, whether a retry
 /// is safe and may succeed, description.
@@ -165,8 +164,8 @@ impl RejectionCause {
 /// code is a safety guard (see `is_guard`), description.
 macro_rules! hello_rejections {
     ($($constant:ident $number:literal $name:literal $guard:literal $meaning:literal)*) => {
-        /// The reason why a hello (the handshake message) was rejected. Newer nodes may send other
-        /// codes, so this is a number with constants for the known values.
+        /// The reason why a hello was rejected. Newer nodes may send other codes, so this is a
+        /// number with constants for the known values.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub struct HelloRejection(pub u16);
 

@@ -1,7 +1,7 @@
 //! Protocol errors in received bytes, and detection of foreign protocols such as HTTP or TLS.
 //!
-//! A connection starts with two handshake messages, a *hello* and its reply. Length-prefixed
-//! *frames* follow.
+//! A connection starts with two handshake messages, a hello and its reply. Length-prefixed *frames*
+//! follow.
 
 use std::fmt;
 

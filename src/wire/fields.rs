@@ -87,7 +87,7 @@ pub(super) fn put_optional_node_id(node: Option<NodeId>, out: &mut BytesMut) {
     out.put_u16_le(node.map_or(0, NodeId::number));
 }
 
-/// Reads a node id and an incarnation (the id of the node's data directory).
+/// Reads a node id and an incarnation.
 pub(super) fn read_member(
     reader: &mut ByteReader<'_>,
     [node_field, incarnation_field]: [&'static str; 2],

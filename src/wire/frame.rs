@@ -402,8 +402,7 @@ pub enum DecodedFrame {
         /// The content of the message.
         body: MessageBody,
     },
-    /// A checkpoint report: the hash of the sender's state at a checkpoint, an entry at which all
-    /// nodes compare their states.
+    /// A checkpoint report: the hash of the sender's state at a checkpoint.
     #[doc(alias = "CheckpointReport")]
     PointReport {
         /// The index of the checkpoint.
@@ -419,7 +418,7 @@ pub enum DecodedFrame {
         /// The leader's address, as `host:port`.
         address: String,
     },
-    /// A bootstrap entry (the cluster's first log entry) for the receiver to store.
+    /// A bootstrap entry for the receiver to store.
     #[doc(alias = "Bootstrap")]
     Founding(BootstrapEntry),
     /// A bootstrap reply: the response to an offered bootstrap entry.

@@ -1,5 +1,5 @@
-//! Discovery messages for gates (`raft-gate` proxies) that emulate Redis Sentinel. Each gate
-//! announces itself to the leader, and receives the *roster*: the list of gates in its group.
+//! Discovery messages for gates that emulate Redis Sentinel. Each gate announces itself to the
+//! leader, and receives the *roster*: the list of gates in its group.
 
 use bytes::BufMut;
 use raft_model::{ByteReader, DecodeError, PutBytes};

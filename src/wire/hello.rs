@@ -125,7 +125,7 @@ pub struct PeerInfo {
     pub cluster: Option<ClusterId>,
     /// The cluster's generation, which increases when an operator abandons a lost quorum.
     pub epoch: Epoch,
-    /// The node id and incarnation (the identity of the data directory). `None` for a client.
+    /// The node id and incarnation. `None` for a client.
     pub member: Option<Member>,
     /// The boot count: how many times a node has started on this data directory.
     pub boot: Boot,

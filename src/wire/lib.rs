@@ -119,8 +119,8 @@ pub const PROTOCOL_VERSIONS: VersionRange = VersionRange { lowest: 1, highest: 1
 pub const MAX_BULK_FRAME_BYTES: usize = 64 << 10;
 
 /// The maximum size of a request that carries a batch of Redis commands: the 16 MiB that a gate
-/// (`raft-gate`, the proxy) accepts from a client, plus a script. A batch may exceed the entry size
-/// limit, since only its effects are logged.
+/// accepts from a client, plus a script. A batch may exceed the entry size limit, since only its
+/// effects are logged.
 pub const MAX_REDIS_BATCH_BYTES: usize = 17 << 20;
 
 /// The feature level (see docs/guide/reference/compatibility.md) from which all nodes accept Redis batches that

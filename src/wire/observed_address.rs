@@ -17,7 +17,7 @@ const MAX_LIST_BYTES: usize = 5 << 10;
 pub struct ObservedAddress {
     /// The observed member.
     pub member: Member,
-    /// The member's boot count (number of starts) at the time.
+    /// The member's boot count at the time.
     pub boot: Boot,
     /// The address that the member advertised in the handshake, as `name:port`.
     pub address: String,

@@ -1,5 +1,5 @@
-//! The log state that a member reports to its peers, so that they can detect forks (diverged logs)
-//! and recover from a rolled-back disk. See docs/internals/rollback-protocol.md.
+//! The log state that a member reports to its peers, so that they can detect forks and recover from
+//! a rolled-back disk. See docs/internals/rollback-protocol.md.
 
 use bytes::{BufMut, BytesMut};
 use raft_model::{ByteReader, Configuration, DecodeError, Lineage, LogId, Term};

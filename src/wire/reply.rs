@@ -52,9 +52,8 @@ pub enum ReplyBody {
     Answer {
         /// The last entry whose effect the read sees.
         read_index: Index,
-        /// The log time (leader-assigned timestamp) that a new entry would carry, as far as the
-        /// node knows. Unless the read was stale, the response contains no key that had expired by
-        /// then.
+        /// The log time that a new entry would carry, as far as the node knows. Unless the read was
+        /// stale, the response contains no key that had expired by then.
         log_time: LogTime,
         /// The time since the node's last contact with a leader. Zero on the leader itself, and
         /// `None` if there has been no contact since startup.

@@ -78,8 +78,7 @@ pub enum RequestBody {
     Scan {
         /// The consistency level of the scan.
         consistency: Consistency,
-        /// A scan or an inspection (a read of several ranges and sessions), as a query in the state
-        /// machine's encoding.
+        /// A scan or an inspection, as a query in the state machine's encoding.
         query: Bytes,
     },
     /// Stream every change to the given keys as it happens. There is no final reply.

@@ -59,7 +59,7 @@ pub struct StatusReply {
     pub commit: Index,
     /// The last index that the state machine has applied.
     pub applied: Index,
-    /// The log time (leader-assigned timestamp) of the last applied entry.
+    /// The log time of the last applied entry.
     pub applied_time: LogTime,
     /// The log time that a new entry would carry now, as far as the node knows.
     pub log_time: LogTime,
@@ -82,7 +82,7 @@ pub struct StatusReply {
     pub sync_p99: Option<Duration>,
     /// The feature level of the cluster; see docs/guide/reference/compatibility.md.
     pub feature_level: u32,
-    /// The state hash at the latest checkpoint, an entry at which all nodes compare their states.
+    /// The state hash at the latest checkpoint.
     pub state_hash: u128,
     /// The index of the latest checkpoint, or 0 before the first.
     pub state_hash_index: Index,

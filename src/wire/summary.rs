@@ -46,7 +46,7 @@ pub enum SummaryValue {
 }
 
 impl MessageSummary {
-    /// Summarizes a hello, the first message of the handshake.
+    /// Summarizes a hello.
     pub fn from_hello(hello: &Hello) -> MessageSummary {
         MessageSummary::new("hello")
             .peer_info(hello.purpose, &hello.party)

@@ -1,11 +1,9 @@
-//! Periodically checks that the target (the backup storage) still has a full backup and all entries
-//! after it, and re-fetches lost entries. A damaged file counts as lost, and is deleted once it has
-//! been replaced.
+//! Periodically checks that the target still has a full backup and all entries after it, and
+//! re-fetches lost entries. A damaged file counts as lost, and is deleted once it has been
+//! replaced.
 //!
-//! A *gap* is a range of entries that an archiver skipped and marked as such. A *hole* is a range
-//! that is missing without a marker. A file covers the entries in `(after, last]`. A new *timeline*
-//! starts whenever all nodes are rolled back. Setting `needs_tail_refresh` makes the archiver look
-//! for the end of the archive again.
+//! A file covers the entries in `(after, last]`. Setting `needs_tail_refresh` makes the archiver
+//! look for the end of the archive again.
 
 use std::io::ErrorKind;
 use std::time::Duration;

@@ -14,8 +14,7 @@ use crate::file_name::{EntryFingerprint, FileTag};
 use crate::log_dates::clock_offset;
 use crate::{ArchiveError, ArchiveTarget, DualTimestamp, FileKind, FileName, LogFile};
 
-/// Copies entries from one leader to one timeline: the set of files since a rollback of all nodes
-/// (see `timeline.rs`).
+/// Copies entries from one leader to one timeline (see `timeline.rs`).
 pub(super) struct LogCopier<'a> {
     pub(super) archiver: &'a Archiver,
     pub(super) target: ArchiveTarget,

@@ -1,8 +1,8 @@
 //! Chooses the time in a new file's name, and notices steps of the leader's clock.
 //!
-//! A name has the log's *date*: the leader's wall clock, which the log records as an offset from log
-//! time. A file without such a record inherits the offset from the previous name. The archiver's own
-//! clock only names the files of a log without dates, and tells a step from an outage.
+//! A name has the log's *date* (see `log_dates.rs`). A file without such a record inherits the
+//! offset from the previous name. The archiver's own clock only names the files of a log without
+//! dates, and tells a step from an outage.
 
 use std::time::Duration;
 

@@ -60,7 +60,7 @@ pub struct LogHead {
     /// The last entry that the leader has applied, which is from its own term. No later entry was
     /// acknowledged.
     pub last: LogId,
-    /// The log time (the leader's timestamp) of that entry.
+    /// The log time of that entry.
     pub last_time: LogTime,
     /// The current log time, and the archiver's own wall clock.
     pub timestamp: DualTimestamp,
@@ -104,8 +104,7 @@ pub enum ArchiverEvent {
         first: Index,
         last: Index,
     },
-    /// The nodes no longer have the archived entry at `lost_index`, so a new timeline (a separate
-    /// set of files) starts.
+    /// The nodes no longer have the archived entry at `lost_index`, so a new timeline starts.
     RolledBack {
         lost_index: Index,
         timeline: u32,

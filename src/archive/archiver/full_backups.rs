@@ -1,10 +1,8 @@
-//! Schedules and stores full backups: snapshots that are streamed from a node to the target (the
-//! backup storage) in chunks.
+//! Schedules and stores full backups: snapshots that are streamed from a node to the target in
+//! chunks.
 //!
-//! The schedule relies on the latest *audit*, a periodic check of the files that the target has;
-//! see `audit.rs`. A separate *log shipping* task stores new entries. The state's `complete_at` is
-//! when the archive last had all committed entries. A *timeline* is a separate set of files, and a
-//! new one starts whenever all nodes are rolled back.
+//! The schedule relies on the latest audit; see `audit.rs`. A separate *log shipping* task stores
+//! new entries. The state's `complete_at` is when the archive last had all committed entries.
 
 use std::time::Duration;
 

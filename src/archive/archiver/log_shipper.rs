@@ -1,11 +1,9 @@
-//! Ships the leader's log to the archive (the continuous backup) in *rounds*. Each round stores the
-//! entries committed since the previous one. The *head* is the newest end of the leader's applied
-//! log, the *tail* is the end of the archive, and the *target* is the storage that holds the
-//! archive.
+//! Ships the leader's log to the archive in *rounds*. Each round stores the entries committed since
+//! the previous one. The *head* is the newest end of the leader's applied log, and the *tail* is
+//! the end of the archive.
 //!
-//! A round first checks that the cluster still has the last archived entry, by its *fingerprint*
-//! (part of its checksum). If not, the nodes were rolled back, and a new *timeline* (a separate set
-//! of files) starts.
+//! A round first checks that the cluster still has the last archived entry, by its fingerprint. If
+//! not, the nodes were rolled back, and a new timeline starts.
 
 use std::mem;
 use std::time::Duration;
@@ -34,8 +32,7 @@ const IDLE_FILE_INTERVAL: Duration = Duration::from_secs(30);
 /// A round that is delayed by more than this counts as an interruption, as a failure does.
 const MAX_ROUND_LATENESS: Duration = Duration::from_secs(5);
 
-/// The minimum delay between rounds, so that the next round sees a later log time (the leader's
-/// clock for entry timestamps).
+/// The minimum delay between rounds, so that the next round sees a later log time.
 const MIN_ROUND_DELAY: Duration = Duration::from_millis(2);
 
 #[derive(Default)]

@@ -4,8 +4,8 @@
 //! file is never merged again. So neither a crash nor a second archiver can lose an entry: at
 //! worst, two files have it.
 //!
-//! The *target* (the backup storage) has one directory of log files per hour. A file's name states
-//! that it covers the entries in `(after, last]`.
+//! The target has one directory of log files per hour. A file's name states that it covers the
+//! entries in `(after, last]`.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;

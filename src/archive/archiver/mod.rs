@@ -1,6 +1,5 @@
 //! The archiver, which continuously copies a cluster's data to an archive on a *target* (the backup
-//! storage). It has no local state: the file names in the archive show where to resume. When
-//! all nodes are rolled back, it starts a new *timeline*, a separate set of files.
+//! storage). It has no local state: the file names in the archive show where to resume.
 //!
 //! Each task has its own thread, so that no task delays the newest entries:
 //!

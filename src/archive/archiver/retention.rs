@@ -1,7 +1,6 @@
 //! Deletes the files that aren't needed for any restore within the retention period.
 //!
-//! The *horizon* is the index of the oldest full backup that is still needed. The *target* is the
-//! backup storage.
+//! The *horizon* is the index of the oldest full backup that is still needed.
 //!
 //! A file must have expired by the archiver's clock, by the log's dates, and by log time. The full
 //! backup at the horizon must have its full size. If it is the only one that remains, it must also
@@ -126,8 +125,8 @@ fn delete_expired(
     Ok(())
 }
 
-/// Deletes an earlier timeline (the files from before a rollback of all nodes). It ended before the
-/// oldest needed full backup, unless a version 0.9 archiver is still writing to it.
+/// Deletes an earlier timeline. It ended before the oldest needed full backup, unless a version 0.9
+/// archiver is still writing to it.
 fn delete_timeline(
     archiver: &Archiver,
     old_timeline: &ArchiveTarget,

@@ -68,8 +68,8 @@ impl LogSource {
         Ok(LogSource { leader, head, head_read: requested_at..archiver.io.now() })
     }
 
-    /// Looks up the last entry of a file. Without a fingerprint, only the log time (the entry's
-    /// timestamp) distinguishes it from another entry.
+    /// Looks up the last entry of a file. Without a fingerprint, only the log time distinguishes it
+    /// from another entry.
     pub(super) fn find_last_entry(&mut self, file: &FileName) -> Result<EntryLookup, ArchiveError> {
         self.find_entry(file.last, |actual, entry| match file.tag.fingerprint() {
             Some(archived) => actual == archived,

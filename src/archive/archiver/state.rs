@@ -1,5 +1,5 @@
-//! The state that the archiver's tasks share for the current timeline (the files since the last
-//! rollback of all nodes), and the health status derived from it.
+//! The state that the archiver's tasks share for the current timeline, and the health status
+//! derived from it.
 
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ pub(super) struct ArchiverState {
     pub(super) are_backups_failing: bool,
     /// The time of the last failure or alarm. Cleared once the recovery has been reported.
     pub(super) last_failure_at: Option<Time>,
-    /// Whether the target (the backup storage) has no free space for new entries.
+    /// Whether the target has no free space for new entries.
     pub(super) is_target_full: bool,
     /// The index of the first damaged full backup that is being replaced.
     pub(super) damaged_backup_index: Option<Index>,

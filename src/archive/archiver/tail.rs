@@ -1,5 +1,4 @@
-//! Finds the end of the archive (the continuous backup), and checks that the cluster's log still
-//! continues it.
+//! Finds the end of the archive, and checks that the cluster's log still continues it.
 //!
 //! This is needed after each interruption. The nodes may have been rolled back in the meantime, and
 //! the archive may extend further than this process knows, because of another archiver or a write
@@ -16,7 +15,7 @@ use crate::file_name::EntryFingerprint;
 use crate::log_file::{LogFile, MergedFile};
 use crate::{ArchiveError, ArchiveTarget, FileKind, FileName};
 
-/// The newest files of a timeline (the files since a rollback of all nodes).
+/// The newest files of a timeline.
 pub(super) struct ArchiveTail {
     /// The file with the highest entry.
     last_file: FileName,
@@ -111,8 +110,7 @@ impl ArchiveTail {
             return;
         }
         state.last_file = Some(self.last_file);
-        // Only the next audit (the periodic check for missing files) can determine whether the
-        // files up to the tail are complete.
+        // Only the next audit can determine whether the files up to the tail are complete.
         state.audit = None;
         if self.fingerprint.is_none() {
             state.require_backup_from(self.last_file.last.index);

@@ -28,8 +28,7 @@ impl Supervisor<'_> {
     pub(super) fn handle_probe_result(&mut self, generation: u64, readiness: Readiness) {
         if self.readiness_probe.as_ref().is_some_and(|probe| probe.is_latest(generation)) {
             self.pending_announcement = Some(readiness);
-            // The gate (the Redis/etcd proxy) starts only now, so that a script can wait for its
-            // port.
+            // The gate starts only now, so that a script can wait for its port.
             self.start_gate();
             self.announce_readiness();
         }

@@ -1,5 +1,5 @@
-//! A child process of the supervisor: a node or a gate (the Redis/etcd proxy). The supervisor
-//! forwards the child's log from a pipe, and receives its state as sd_notify(3) notifications.
+//! A child process of the supervisor: a node or a gate. The supervisor forwards the child's log
+//! from a pipe, and receives its state as sd_notify(3) notifications.
 
 use std::io::{self, BufRead, BufReader, PipeReader, Read, Write, pipe};
 use std::mem;

@@ -1,5 +1,5 @@
-//! Reads the cluster identity from the node's data directory, so that `--gate` can pin the gate
-//! (the Redis/etcd proxy) to that cluster.
+//! Reads the cluster identity from the node's data directory, so that `--gate` can pin the gate to
+//! that cluster.
 //!
 //! Otherwise the gate would stay with the first cluster that serves it. That may be an empty
 //! cluster, which the other hosts bootstrapped while their volumes weren't mounted. The node itself

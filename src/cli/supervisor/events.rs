@@ -17,8 +17,7 @@ pub(super) enum SupervisorEvent {
     Signal(i32),
     /// The nodes on this host have been determined.
     NodesResolved(LocalNodes),
-    /// The cluster identity was read from the node's data directory, so the gate (the Redis/etcd
-    /// proxy) can start.
+    /// The cluster identity was read from the node's data directory, so the gate can start.
     ClusterIdentified(Option<ClusterIdentity>),
     /// A child sent an sd_notify(3) notification.
     Notification(Pid, String),

@@ -1,5 +1,4 @@
-//! Starts and restarts the gate (the Redis/etcd proxy). A gate stores no data, so its failure
-//! needn't take a node down.
+//! Starts and restarts the gate. A gate stores no data, so its failure needn't take a node down.
 
 use std::process::ExitStatus;
 use std::thread;

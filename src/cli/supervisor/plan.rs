@@ -20,7 +20,7 @@ pub(crate) struct LaunchPlan<'a> {
     pub(crate) loaded: &'a LoadedConfig,
     /// The only node to run; `None` for all nodes of this host.
     pub(crate) node: Option<NodeConfig>,
-    /// The path of `raft-gate`, if a gate (the Redis/etcd proxy) was requested.
+    /// The path of `raft-gate`, if a gate was requested.
     pub(crate) gate_executable: Option<PathBuf>,
     /// Whether the nodes log only errors, and the supervisor reports the rest once for all.
     pub(crate) is_terse: bool,
@@ -55,9 +55,9 @@ impl LaunchPlan<'_> {
         (config.cluster.storage_class == StorageClass::File).then(|| config.data_directory(node))
     }
 
-    /// Builds the gate's command. The gate is pinned to the id and the history id (the hash of the
-    /// first log entry) of `cluster`, so that it serves no other cluster. A configured cluster id
-    /// takes precedence over the stored one.
+    /// Builds the gate's command. The gate is pinned to the id and the history id of `cluster`, so
+    /// that it serves no other cluster. A configured cluster id takes precedence over the stored
+    /// one.
     pub(super) fn gate_command(&self, program: &Path, cluster: Option<ClusterIdentity>) -> Command {
         let mut command = self.base_command(program);
         let stored_id = cluster.map(|cluster| cluster.id);

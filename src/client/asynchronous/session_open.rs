@@ -35,8 +35,8 @@ impl AsyncClient {
         }
     }
 
-    /// Returns the successor of an ended session (a new session with the same name), if one is
-    /// allowed. The first caller opens it. After a failure, the next write tries again.
+    /// Returns the successor of an ended session, if one is allowed. The first caller opens it.
+    /// After a failure, the next write tries again.
     pub(super) async fn reopen_session(
         &self,
         old_window: &Arc<SequenceWindow>,

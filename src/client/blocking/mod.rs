@@ -300,8 +300,8 @@ impl Client {
         self.disconnect_if_unreadable(WriteResponse::decode(reply, decode))
     }
 
-    /// Like [`Client::write`], but assigns the next sequence number. If the write is *orphaned*
-    /// (rejected without effect because its session has ended), it may be resent in a new session.
+    /// Like [`Client::write`], but assigns the next sequence number. If the write is orphaned, it
+    /// may be resent in a new session.
     pub(super) fn write_sequenced<T>(
         &mut self,
         dependency: SessionDependency,

@@ -1,6 +1,5 @@
-//! Iterators over the streamed pages of a scan, or of an inspection (a read that returns keys with
-//! all of their metadata). The node sends each page as a `ReplyBody::Part`, except the last, which
-//! is a `ReplyBody::Answer`.
+//! Iterators over the streamed pages of a scan, or of an inspection. The node sends each page as a
+//! `ReplyBody::Part`, except the last, which is a `ReplyBody::Answer`.
 
 use bytes::Bytes;
 use raft_model::DecodeError;

@@ -1,6 +1,5 @@
 //! The blocking client's session operations. A session deduplicates retried writes, and can own
-//! keys that expire with it. Sessions expire by *log time*, the timestamp that the leader puts into
-//! each entry.
+//! keys that expire with it.
 //!
 //! `open_session`, `keep_session_alive` and `close_session` manage the client's own session, in
 //! which `sequencer` numbers its writes. `create_session`, `ensure_session`, `renew_session` and
@@ -293,8 +292,8 @@ impl Client {
         })
     }
 
-    /// Opens the successor of an ended session (a new session with the same name), if that is
-    /// allowed. After a failure, the next write tries again.
+    /// Opens the successor of an ended session, if that is allowed. After a failure, the next write
+    /// tries again.
     pub(crate) fn reopen_session(&mut self, old_session: &Session) -> Option<Session> {
         if !self.reopen_state.try_start_reopen() {
             return None;

@@ -16,7 +16,7 @@ use raft_wire::{
 use crate::ClientAuth;
 use crate::routing::routes::RouteTable;
 
-/// The parameters that a client sends in its hello, the handshake message.
+/// The parameters that a client sends in its hello.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HandshakeOptions {
     /// The expected cluster name, or an empty string if any is accepted.

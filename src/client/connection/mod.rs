@@ -78,8 +78,7 @@ impl<S: Read + Write> Connection<S> {
         )
     }
 
-    /// Like [`Connection::new`], but `recipient` may also specify the node's incarnation (the id of
-    /// its data directory).
+    /// Like [`Connection::new`], but `recipient` may also specify the node's incarnation.
     pub(super) fn with_recipient(
         handshake: &HandshakeOptions,
         recipient: Recipient,

@@ -2,11 +2,10 @@
 //! opens no sockets, never blocks, and uses no clock or randomness. A [`LeaderProbe`] informs it of
 //! new leaders.
 //!
-//! The blocking client, the async client and the gate (the Redis/etcd proxy) each drive a
-//! [`Dispatcher`] from their own event loop. An *attempt* is one transmission of a request to one
-//! node. Each request's [`RequestTracker`] decides whether a reply completes the request or
-//! requires another attempt, and the [`LeaderFinder`] chooses the node. All requests share one
-//! [`DispatchState`]:
+//! The blocking client, the async client and the gate each drive a [`Dispatcher`] from their own
+//! event loop. An *attempt* is one transmission of a request to one node. Each request's
+//! [`RequestTracker`] decides whether a reply completes the request or requires another attempt,
+//! and the [`LeaderFinder`] chooses the node. All requests share one [`DispatchState`]:
 //!
 //! ```text
 //! Backoff <---> Searching ---> Connecting ---> Sending

@@ -1,4 +1,4 @@
-//! A request in the dispatcher's queue, and its current *attempt*: one transmission to one node.
+//! A request in the dispatcher's queue, and its current attempt.
 
 use std::mem::take;
 use std::time::Duration;

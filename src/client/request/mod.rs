@@ -218,7 +218,7 @@ impl ClientRequest {
     }
 
     /// Creates a request that turns the connection into a *link*, over which the leader pushes
-    /// notifications to a gate (the Redis/etcd proxy). `update` is the encoded link update.
+    /// notifications to a gate. `update` is the encoded link update.
     #[doc(hidden)]
     #[must_use]
     pub fn link(update: Vec<u8>) -> ClientRequest {

@@ -31,8 +31,8 @@ pub struct WriteResponse<T> {
 pub struct ReadResponse<T> {
     /// The response reflects every write up to and including this entry, and no later one.
     pub read_index: Index,
-    /// The log time (the leader-assigned clock) of the response. Unless the read was stale, the
-    /// response contains no key that had expired by then.
+    /// The log time of the response. Unless the read was stale, the response contains no key that
+    /// had expired by then.
     pub log_time: LogTime,
     /// The time since the responding node's last contact with a leader: zero on the leader itself,
     /// and `None` if there was no contact since the node started. A stale read may miss every write

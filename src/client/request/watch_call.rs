@@ -34,7 +34,7 @@ pub struct WatchCall {
     delivered_in_entry: usize,
     /// How many of those changes the current node is still going to resend.
     duplicates_to_skip: usize,
-    /// The cluster that the entries belong to, with its epoch (generation).
+    /// The cluster that the entries belong to, with its epoch.
     cluster: Option<(ClusterId, Epoch)>,
     state: WatchState,
 }

@@ -35,8 +35,8 @@ struct RouteEntry {
 pub(crate) struct Route {
     pub(crate) address: Address,
     /// The node that the handshake is addressed to. For an observed IP address this includes the
-    /// incarnation (the id of its data directory), so that any other node rejects the connection,
-    /// even before the client knows its cluster.
+    /// incarnation, so that any other node rejects the connection, even before the client knows its
+    /// cluster.
     pub(crate) recipient: Recipient,
     /// The IP address that the socket connected to, once it is open.
     pub(crate) peer_ip: Option<IpAddr>,

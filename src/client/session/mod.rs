@@ -169,8 +169,7 @@ pub(super) fn session_state_request(
     ClientRequest::query(&Query::Session { name }, consistency)
 }
 
-/// A client session, identified by its name and the log time (the leader-assigned clock) at which
-/// it was opened.
+/// A client session, identified by its name and the log time at which it was opened.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Session {
     name: Vec<u8>,

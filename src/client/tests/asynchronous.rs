@@ -48,7 +48,7 @@ async fn redirected_writes_reach_the_leader_exactly_once() {
     let follower = FakeNode::start(move |_| redirect_to(port));
     let client = AsyncClient::new(follower.options(LONG_TIMEOUT));
     assert!(put_many(&client, 3000).await.iter().all(Result::is_ok));
-    // Each connection sends one hello (handshake), so all writes shared a connection.
+    // Each connection sends one hello, so all writes shared a connection.
     assert_eq!((leader.request_count(), leader.hellos().len()), (3000, 1));
 }
 

@@ -1,5 +1,5 @@
-//! Tests of TLS and token authentication over real sockets. A fake node records the *hello* (the
-//! handshake message) of each connection.
+//! Tests of TLS and token authentication over real sockets. A fake node records the hello of each
+//! connection.
 
 use std::io;
 use std::net::IpAddr;

@@ -1,6 +1,5 @@
 //! Tests of how a key's history is built from poll responses, including ones that a real node
-//! rarely sends. A *poll* is a read that returns the changes to a key from some log entry on, as
-//! etcd events.
+//! rarely sends.
 
 use bytes::BytesMut;
 use prost::Message;

@@ -1,6 +1,5 @@
 //! Tests of how the blocking, pipelined and async clients handle an ended session. They run against
-//! a real store whose log time (the clock by which sessions expire) the test controls. A write is
-//! *orphaned* if it was rejected without effect because its session had ended.
+//! a real store whose log time the test controls.
 
 use std::mem::take;
 use std::sync::{Arc, Mutex, MutexGuard};

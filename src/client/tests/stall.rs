@@ -123,7 +123,7 @@ fn clients_stay_with_slow_leader_and_share_the_probe_connection() {
     let reads = clients.map(|mut client| thread::spawn(move || client.get(&[b"k"]).unwrap()));
     reads.into_iter().for_each(|read| drop(read.join().unwrap()));
     assert_eq!(leader.request_count(), 8);
-    // Each connection sends one hello (handshake).
+    // Each connection sends one hello.
     assert!(probed.node.hellos().len() < 4);
 }
 

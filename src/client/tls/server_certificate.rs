@@ -22,8 +22,8 @@ use super::validity::Validity;
 /// It can come from any CA, and clients need no certificate. When the files change, new connections
 /// use the new contents. Clones share the certificate.
 ///
-/// Clients may use TLS 1.2 if the application enables the rustls feature `tls12`, as the
-/// `raft-gate` proxy does.
+/// Clients may use TLS 1.2 if the application enables the rustls feature `tls12`, as `raft-gate`
+/// does.
 #[derive(Clone)]
 pub struct ServerCertificate {
     configs: Reloadable<ServerConfigs>,

@@ -1,5 +1,5 @@
 //! Encodes the response to a standalone `Range` request (one that is not part of a client's
-//! transaction) chunk by chunk, as the gate (the etcd proxy) reads it.
+//! transaction) chunk by chunk, as the gate reads it.
 //!
 //! The response shares all but the shortest values with the store, so a range of any size needs
 //! little more memory than its keys. Concatenated, the chunks are identical to the complete encoded

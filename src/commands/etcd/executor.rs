@@ -1,7 +1,7 @@
-//! The entry points through which a node runs an etcd request from a gate (the etcd proxy).
+//! The entry points through which a node runs an etcd request from a gate.
 //!
 //! - [`execute`] handles a request that may write. The leader runs it on the executor thread, on a
-//!   clone of its state. The request's *effects* (primitive writes) become the next log entry.
+//!   clone of its state. The request's effects become the next log entry.
 //! - [`read`] handles a read-only request. It runs on the event loop with a small work budget. If
 //!   that isn't enough, it runs again on the executor thread with the full budget.
 //!
@@ -22,9 +22,8 @@ use super::txn::{StoreAccess, TxnExecutor};
 use super::validation::check_txn;
 use super::{ChunkedRange, EtcdResponse, Request, TxnLimit, to_key_range};
 
-/// If a request's effects exceed this size, the executor thread ends its current job (a run of
-/// consecutive requests), so that other writes can run. Even a small request, such as a range
-/// deletion, can produce that much.
+/// If a request's effects exceed this size, the executor thread ends its current job, so that other
+/// writes can run. Even a small request, such as a range deletion, can produce that much.
 const YIELD_AFTER_BYTES: usize = 1 << 20;
 
 /// The maximum number of expired keys that are checked against a read's ranges. If more keys have

@@ -1,6 +1,5 @@
 //! Read-only queries about etcd leases. A lease is stored as a client session whose name encodes
-//! the lease id, so the gate (the etcd proxy) grants, renews and revokes it with the ordinary
-//! session commands.
+//! the lease id, so the gate grants, renews and revokes it with the ordinary session commands.
 
 use bytes::Bytes;
 use raft_model::LogTime;

@@ -1,8 +1,8 @@
 //! The semantics of the etcd API, without I/O or clocks.
 //!
-//! The gate (the etcd proxy) forwards requests to a node. The leader executes writes and turns them
-//! into [effects](raft_state::kv::Effect), the primitive writes that are replicated. Any node can
-//! serve reads.
+//! The gate forwards requests to a node. The leader executes writes and turns them into
+//! [effects](raft_state::kv::Effect), the primitive writes that are replicated. Any node can serve
+//! reads.
 
 mod chunked;
 mod executor;
@@ -18,6 +18,5 @@ pub use leases::read_leases;
 pub use raft_state::etcd::*;
 pub use {executor::response_header, range::to_key_value};
 
-/// The feature level (the version of the log entries that all nodes support) that etcd writes
-/// require.
+/// The feature level that etcd writes require.
 pub const MIN_FEATURE_LEVEL: u32 = 8;

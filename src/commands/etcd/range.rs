@@ -18,7 +18,7 @@ use super::{attached_lease_id, to_key_range};
 /// value bytes.
 const OVERHEAD_BYTES_PER_KEY: usize = 160;
 
-/// Comparing this many bytes costs one step, the work of visiting one key.
+/// Comparing this many bytes costs one step.
 pub(super) const BYTES_PER_STEP: usize = 4096;
 
 /// Skipping this many hidden keys costs one step.

@@ -10,8 +10,7 @@
 //!    immediately and added to the [`EffectLog`], which becomes the log entry. That entry's index
 //!    is the new revision.
 //!
-//! A key is *hidden* if it has expired but is still stored. It counts as absent. The *gate* is the
-//! proxy that forwards the requests of etcd clients.
+//! A key is *hidden* if it has expired but is still stored. It counts as absent.
 
 use raft_model::Index;
 use raft_state::kv::effect::{EffectLog, MAX_EFFECT_BYTES};

@@ -1,5 +1,5 @@
-//! The limits on a Lua script's time and memory. Scripts run in a child process of the node, the
-//! *interpreter*. No other Redis command is executed while a script runs.
+//! The limits on a Lua script's time and memory. Scripts run in the interpreter process. No other
+//! Redis command is executed while a script runs.
 
 use std::time::Duration;
 

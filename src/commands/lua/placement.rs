@@ -5,8 +5,8 @@
 //! mostly compute, and on a busy host the two seldom run at the same time. So the node measures
 //! both placements.
 //!
-//! The placement is applied once per *time slice*, which is one job (a run of consecutive requests)
-//! of the executor thread. A *round trip* is one message to the interpreter and its response.
+//! The placement is applied once per *time slice*, which is one job of the executor thread. A
+//! *round trip* is one message to the interpreter and its response.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
-//! The messages between a node and its *interpreter*, the child process that runs scripts. Each
-//! message has a kind and a payload, and the two sides send alternately. Both sides are the same
-//! executable, so the format can change at any time.
+//! The messages between a node and its interpreter. Each message has a kind and a payload, and the
+//! two sides send alternately. Both sides are the same executable, so the format can change at any
+//! time.
 //!
 //! ```text
 //! node                       interpreter

@@ -1,6 +1,6 @@
-//! The node's side of scripting: starts the *interpreter* (the child process that runs Lua), sends
-//! it scripts, and kills it. The executor thread calls this module through [`ScriptEngine`]. The
-//! interpreter's messages aren't trusted.
+//! The node's side of scripting: starts the interpreter, sends it scripts, and kills it. The
+//! executor thread calls this module through [`ScriptEngine`]. The interpreter's messages aren't
+//! trusted.
 //!
 //! A script runs in three steps:
 //!
@@ -12,9 +12,9 @@
 //! If the interpreter crashes, times out or sends an invalid message, the runner kills it. That
 //! script fails, and the next one starts a new interpreter.
 //!
-//! Time is accounted at two levels. A *call* is a client's command or transaction; its scripts
-//! share one time limit. A *time slice* is one job of the executor thread, which may contain
-//! several *batches* of calls from gates (Redis proxies); it ends early if scripts are slow.
+//! Time is accounted at two levels. The scripts of a call share one time limit. A *time slice* is
+//! one job of the executor thread, which may contain several batches of calls from gates; it ends
+//! early if scripts are slow.
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};

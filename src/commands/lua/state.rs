@@ -2,7 +2,7 @@
 //! settings. All Rust callbacks that Lua calls share this state, which is why its fields are cells.
 //!
 //! [`ScriptState::start_script`] resets it for each script. The time is the exception: the scripts
-//! of a *call* (a client's command or transaction) share one limit. Two clocks measure them:
+//! of a call share one limit. Two clocks measure them:
 //!
 //! - A *stopwatch* counts wall-clock time. It is paused while the node executes a `redis.call`, and
 //!   between scripts.

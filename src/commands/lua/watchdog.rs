@@ -1,5 +1,5 @@
-//! The node's side of the channel to the Lua interpreter, a child process. The channel limits the
-//! total time for which it blocks.
+//! The node's side of the channel to the Lua interpreter. The channel limits the total time for
+//! which it blocks.
 //!
 //! A timeout would cost a system call and two clock reads per message. So reads and writes block,
 //! and a watchdog thread samples them. When a limit is exceeded, it kills the interpreter, which

@@ -1,10 +1,9 @@
-//! The Redis requests that a gate (the Redis proxy) sends to the nodes, and their responses. See
+//! The Redis requests that a gate sends to the nodes, and their responses. See
 //! docs/specs/state-machine.md for the encodings.
 //!
 //! The gate collects the *calls* of many clients, each a command or a transaction, into a
 //! [`Batch`]. The node's response contains a [`CallOutcome`] for each call that it ran, followed by
-//! a [`ResponseTrailer`] if the gate requested one. A *store key* is a key that includes its
-//! database prefix.
+//! a [`ResponseTrailer`] if the gate requested one.
 //!
 //! Decoders take the whole message as `source`, so that their results can share its memory.
 

@@ -1,5 +1,5 @@
 //! Encodes a long reply that [lists stored elements](super::listing), such as that of `LRANGE`,
-//! chunk by chunk, as the gate (the Redis proxy) reads it.
+//! chunk by chunk, as the gate reads it.
 //!
 //! The reply shares its collection or strings with the store. They are copy-on-write, so later
 //! writes are not visible. Concatenated, the chunks are identical to a response that is built all

@@ -13,9 +13,8 @@ struct Count(u64);
 impl TreeValue for Count {}
 
 impl ClientCounts {
-    /// Updates a count that is the sum of several shares, such as one per gate (Redis proxy). One
-    /// share changes from `old_share` to `new_share`. A name is removed when its count reaches
-    /// zero.
+    /// Updates a count that is the sum of several shares, such as one per gate. One share changes
+    /// from `old_share` to `new_share`. A name is removed when its count reaches zero.
     pub fn update(&mut self, name: &[u8], old_share: u32, new_share: u32) {
         match self.get(name) + u64::from(new_share) - u64::from(old_share) {
             0 => _ = self.0.remove(name),

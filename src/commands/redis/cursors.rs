@@ -2,7 +2,7 @@
 //! key.
 //!
 //! - A *full* cursor is `1` followed by three digits for each byte of the name. It is stateless, so
-//!   any node of any version can resume it. Gates (Redis proxies) and nodes exchange this form.
+//!   any node of any version can resume it. Gates and nodes exchange this form.
 //! - A *short* cursor is `1` followed by 13 digits of the name's hash. Clients and scripts get this
 //!   form, since they store a cursor in a double, and Lua's `tostring` keeps only 14 digits.
 //!

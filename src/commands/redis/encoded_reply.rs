@@ -1,4 +1,4 @@
-//! Lazy decoding of long replies that pass through a gate (the Redis proxy) or into a script.
+//! Lazy decoding of long replies that pass through a gate or into a script.
 //!
 //! In a decoded [`Reply`] tree, a short value takes ten times its length in memory. So the gate
 //! leaves the collections of a long response in the node's [internal encoding](super::reply_codec),

@@ -1,7 +1,7 @@
 //! The ways in which a command can finish without its normal reply.
 //!
-//! A *call* is a single command, a script or a transaction. Calls arrive in *batches*, and the
-//! calls of a batch share one budget.
+//! A *call* is a single command, a script or a transaction. Calls arrive in batches, and the calls
+//! of a batch share one budget.
 //!
 //! | Variant | Can a script catch it? | The call's earlier writes |
 //! |---|---|---|

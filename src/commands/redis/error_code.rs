@@ -1,5 +1,4 @@
-//! Classifies error replies for the gate (the Redis proxy). A RESP error is only a string, which is
-//! parsed here.
+//! Classifies error replies for the gate. A RESP error is only a string, which is parsed here.
 //!
 //! The error kind can't be sent separately from the string: a script can return any string,
 //! sessions cache it for retries, and clients act on its first word no matter who produced it.

@@ -1,8 +1,7 @@
-//! Runs a *batch* from a gate (the Redis proxy): a list of *calls*, each of which is one client's
-//! command or transaction.
+//! Runs a batch of calls from a gate.
 //!
 //! - [`execute`] handles a batch that may write. The leader runs it on the executor thread, on a
-//!   clone of its state. The batch's *effects* (primitive writes) become the next log entry.
+//!   clone of its state. The batch's effects become the next log entry.
 //! - [`read_chunked`] handles a read-only batch. It runs on the event loop with a small work
 //!   budget. If that isn't enough for the first call, it runs again on the executor thread with the
 //!   full budget.

@@ -1,9 +1,8 @@
 //! The store as commands see it. It checks permissions, hides expired keys, records each write as
 //! an effect, and accounts for work, so that individual commands don't have to.
 //!
-//! The executor creates one `Keyspace` for each *batch* that a gate (the Redis proxy) sends. A
-//! batch is a list of *calls*, and a call is one client's command or transaction. Every collection
-//! is a [`Map`] of ordered *fields*.
+//! The executor creates one `Keyspace` for each batch that a gate sends. Every collection is a
+//! [`Map`] of ordered *fields*.
 //!
 //! An *effect* is one primitive write, such as "set this field". A command's effects are applied to
 //! the store immediately, and collected in an [`EffectLog`], which becomes the batch's entry in the
@@ -118,8 +117,7 @@ pub(super) struct Keyspace<'a> {
     pub(super) batch: &'a Batch,
     /// `None` on the event loop, and while a script is running.
     pub(super) script_engine: Option<&'a mut dyn super::ScriptEngine>,
-    /// The current log time (the clock that the leader records in each entry), which determines
-    /// when keys expire.
+    /// The current log time, which determines when keys expire.
     pub(super) now: LogTime,
     /// Keys that have expired by this time count as absent. For a write this is `now`, and for a read it is
     /// the log time of the last applied entry.

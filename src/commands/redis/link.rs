@@ -1,5 +1,5 @@
-//! The protocol between a gate (the Redis proxy) and the leader for blocked clients, pub/sub and
-//! client-side caching. See docs/specs/wire-protocol.md for the encodings.
+//! The protocol between a gate and the leader for blocked clients, pub/sub and client-side caching.
+//! See docs/specs/wire-protocol.md for the encodings.
 //!
 //! A *link* is a gate's connection for this purpose. The gate sends a [`LinkUpdate`] when its
 //! clients subscribe or block. The leader sends a [`LinkNotification`] to deliver a published

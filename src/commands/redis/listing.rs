@@ -43,8 +43,7 @@ pub(super) struct Listing {
     pub(super) to_item: for<'a> fn(&'a [u8], &'a [u8]) -> ReplyItem<'a>,
 }
 
-/// The ranks (positions in the map) of the selected fields, in reply order. All ranks must exist in
-/// the map.
+/// The ranks of the selected fields, in reply order. All ranks must exist in the map.
 #[derive(Clone, Debug)]
 pub(super) enum RankSelection {
     Ascending(Range<usize>),

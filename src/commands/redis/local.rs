@@ -1,8 +1,8 @@
 //! A standalone store and Redis command executor without a cluster, for tests.
 //!
-//! A leader executes a batch of commands on a view of its state, and logs the resulting *effects*
-//! (primitive writes), which every node applies. `execute` does both steps. `run_command` and
-//! `call` wrap `execute` and `read` for a single command.
+//! A leader executes a batch of commands on a view of its state, and logs the resulting effects,
+//! which every node applies. `execute` does both steps. `run_command` and `call` wrap `execute` and
+//! `read` for a single command.
 
 use std::time::Duration;
 

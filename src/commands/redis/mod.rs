@@ -1,7 +1,7 @@
 //! The semantics of Redis commands, without I/O or clocks.
 //!
 //! The leader runs a [`Batch`] of commands on the state at the end of its log, and only their
-//! *effects* (primitive writes) go into the log entry.
+//! effects go into the log entry.
 //!
 //! A command handler is a function of a `Keyspace` and the command's arguments. Each module of
 //! `commands` implements one data type, and describes how that type is laid out in the fields of a

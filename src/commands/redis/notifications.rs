@@ -49,7 +49,7 @@ pub enum EventClass {
 }
 
 /// The notifications that didn't fit into a log entry. The entry holds an *omission marker* in
-/// their place, a message that covers the effects (primitive writes) before it.
+/// their place, a message that covers the effects before it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OmittedEvents {
     /// The event `del` for each deleted key, which the leader can derive.

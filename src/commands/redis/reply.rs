@@ -59,7 +59,7 @@ pub enum Reply {
     /// A verbatim string: a three-letter format name and human-readable text. RESP2 sends only the
     /// text.
     Verbatim([u8; 3], Bytes),
-    /// A collection that a gate (the Redis proxy) forwards without decoding it.
+    /// A collection that a gate forwards without decoding it.
     Encoded(Box<EncodedReply>),
 }
 

@@ -1,9 +1,8 @@
-//! The statistics that a node returns to a gate (the Redis proxy) along with a batch's replies, for
-//! `INFO`, `SLOWLOG` and `CLIENT TRACKING`. See docs/specs/state-machine.md for the encodings.
+//! The statistics that a node returns to a gate along with a batch's replies, for `INFO`, `SLOWLOG`
+//! and `CLIENT TRACKING`. See docs/specs/state-machine.md for the encodings.
 //!
-//! A *batch* is a list of *calls*, each a client's command or transaction. The response that a
-//! session caches for retries excludes the report, so a batch that is retried after an election may
-//! not get one.
+//! The response that a session caches for retries excludes the report, so a batch that is retried
+//! after an election may not get one.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! Decides which calls may grow a full store. Some kinds of call get a *reserve* above the normal
 //! size limit, so that clients can still take locks and drain their job queues.
 //!
-//! A *call* is a client's command, script or transaction. After it has run, it is classified by its
-//! `WriteFootprint`, and rolled back if the store exceeds the size limit for that kind of call:
+//! After a call has run, it is classified by its `WriteFootprint`, and rolled back if the store
+//! exceeds the size limit for that kind of call:
 //!
 //! | Kind | What it does | Example |
 //! |---|---|---|

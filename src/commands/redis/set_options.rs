@@ -1,5 +1,5 @@
-//! Parses the options of `SET`. The gate (the Redis proxy) uses this too, since it sends most forms
-//! of `SET` as native store transactions.
+//! Parses the options of `SET`. The gate uses this too, since it sends most forms of `SET` as
+//! native store transactions.
 
 use bytes::Bytes;
 

@@ -1,6 +1,6 @@
-//! The command table. The executor looks up handlers in it. The gate (the Redis proxy) uses it to
-//! validate and route requests, and to serve `COMMAND`. The rows are defined in the modules of
-//! `commands`, next to their handlers.
+//! The command table. The executor looks up handlers in it. The gate uses it to validate and route
+//! requests, and to serve `COMMAND`. The rows are defined in the modules of `commands`, next to
+//! their handlers.
 
 use std::sync::LazyLock;
 

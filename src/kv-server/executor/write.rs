@@ -1,5 +1,5 @@
 //! Executes one Redis or etcd write, and produces its log entry and its reply. This is part of a
-//! *job*: a group of writes that the executor thread runs on a clone of the state.
+//! job, which the executor thread runs on a clone of the state.
 
 use bytes::{Bytes, BytesMut};
 use raft_commands::etcd;

@@ -1,5 +1,5 @@
-//! The leader's end of the *link* to a gate (the `raft-gate` proxy). A link is a request that never
-//! completes, so that the leader can keep streaming replies to it.
+//! The leader's end of the link to a gate. A link is a request that never completes, so that the
+//! leader can keep streaming replies to it.
 //!
 //! ```text
 //! gate                                   leader
@@ -50,7 +50,7 @@ pub(super) struct GateLink {
     /// since it would skip their messages.
     is_restoring: bool,
     pending_update: Option<PendingUpdate>,
-    /// Whether the link is in the work queue of the *hub*, which serves all links.
+    /// Whether the link is in the work queue of the hub.
     is_scheduled: bool,
     /// Whether a claim has expired since the gate's last update.
     is_unresponsive: bool,
@@ -167,8 +167,7 @@ impl GateLink {
         true
     }
 
-    /// Sends at most one reply, and advances the cursor. Returns the cost in steps, the hub's unit
-    /// of work.
+    /// Sends at most one reply, and advances the cursor. Returns the cost in steps.
     pub(super) fn send_messages(&mut self, context: &mut HubContext<'_>) -> usize {
         if self.topics.is_empty() {
             self.delivered_through = context.history.last_index();

@@ -1,10 +1,9 @@
 //! The notification *hub*: the leader's side of Redis blocking commands, pub/sub and client
 //! tracking.
 //!
-//! Each gate (the `raft-gate` proxy) keeps one [link] to the leader: a long-lived stream for which
-//! it registers its blocked clients ([`waiters`]) and its subscriptions ([`topics`]). The hub
-//! notifies the gate when to wake a client, and forwards published messages and changed keys
-//! ([`notifications`]).
+//! Each gate keeps one [link] to the leader: a long-lived stream for which it registers its blocked
+//! clients ([`waiters`]) and its subscriptions ([`topics`]). The hub notifies the gate when to wake
+//! a client, and forwards published messages and changed keys ([`notifications`]).
 //!
 //! None of this state is in the log, and messages are never queued. A link is a position in the
 //! [`ChangeHistory`] of recently applied entries, which every node has, so after a leader change a
@@ -360,8 +359,7 @@ impl NotificationHub {
                 self.waiters.remove(WaiterId { link: client, ticket });
             }
             InterestChange::Wait(waiter) => {
-                // If a woken client waits again, this releases its claim (the element reserved for
-                // it).
+                // If a woken client waits again, this releases its claim.
                 self.waiters.remove(WaiterId { link: client, ticket: waiter.ticket });
                 if !link.can_wait(&waiter) {
                     return Err(LinkNotification::WaitRejected(
@@ -407,8 +405,7 @@ impl NotificationHub {
         UNSUBSCRIBE_STEPS
     }
 
-    /// Releases an expired *claim* (an element reserved for a woken client), or wakes a waiter
-    /// whose key is ready.
+    /// Releases an expired claim, or wakes a waiter whose key is ready.
     fn wake_next(&mut self, context: &mut HubContext<'_>) -> usize {
         if let Some(waiter_id) = self.waiters.expired_claim_holder(context.now) {
             if let Some(link) = self.links.get_mut(&waiter_id.link) {

@@ -1,12 +1,11 @@
-//! Derives the notifications that a gate (the `raft-gate` proxy) receives for each applied entry:
-//! published messages, keyspace events, and changed keys for client-side caching. They are sent
-//! over the gate's *link*, a stream of replies from the leader (see link.rs).
+//! Derives the notifications that a gate receives for each applied entry: published messages,
+//! keyspace events, and changed keys for client-side caching. They are sent over the gate's link
+//! (see link.rs).
 //!
 //! The notifications depend only on the entry and its recorded changes, which are the same on every
 //! node. A new leader therefore sends exactly the notifications that a gate has missed.
 //!
-//! The entry of a Redis command holds its *effects*: the primitive writes and published messages
-//! that resulted when the leader executed it.
+//! The entry of a Redis command holds its effects, which include the messages that it published.
 
 use raft_commands::redis::Database;
 use raft_commands::redis::link::{ChangeCause, FLUSH_CHANNEL, LinkNotification};

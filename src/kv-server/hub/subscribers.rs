@@ -1,5 +1,4 @@
-//! Totals and limits for the Redis subscriptions of all *links*: the streams over which the leader
-//! notifies `raft-gate` proxies.
+//! Totals and limits for the Redis subscriptions of all links.
 //!
 //! The *weight* of a topic (such as a channel or pattern) is an estimate of its memory usage in
 //! bytes. A topic counts once for each link that subscribes to it.

@@ -1,9 +1,7 @@
-//! Tests of the notification hub, with a standalone leader and two simulated gates (`raft-gate`
-//! proxies).
+//! Tests of the notification hub, with a standalone leader and two simulated gates.
 //!
-//! A gate receives notifications over its *link* to the leader. A *waiter* is a blocked Redis
-//! client, its *ticket* gives its order of arrival, and a *claim* reserves an element for a woken
-//! waiter.
+//! A gate receives notifications over its link to the leader. A *waiter* is a blocked Redis client,
+//! its *ticket* gives its order of arrival, and a *claim* reserves an element for a woken waiter.
 
 mod keyspace;
 

@@ -1,6 +1,5 @@
-//! The Redis subscriptions of one *link*: the stream over which the leader notifies a gate (the
-//! `raft-gate` proxy). A *topic* is a channel, a shard channel, a pattern, or a set of keys tracked
-//! for client-side caching.
+//! The Redis subscriptions of one link. A *topic* is a channel, a shard channel, a pattern, or a
+//! set of keys tracked for client-side caching.
 
 use std::collections::BTreeMap;
 

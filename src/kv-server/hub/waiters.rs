@@ -1,6 +1,5 @@
 //! The *waiters*: Redis clients that are blocked on keys (`BLPOP`, `XREAD BLOCK` and the like) at a
-//! gate, the `raft-gate` proxy. This module decides which of them to wake, and the [hub](super)
-//! notifies the gates.
+//! gate. This module decides which of them to wake, and the [hub](super) notifies the gates.
 //!
 //! The leader sends no data to a waiter. It only wakes the client, whose gate then retries the
 //! command. Each run of the command is an *attempt*. A waiter's *ticket* is the log position of its

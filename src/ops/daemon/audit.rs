@@ -1,8 +1,8 @@
 //! Logs audit events, and rate-limits the events for rejected requests and logins.
 //!
 //! Any client can cause rejections, so a flood of them must neither fill the log nor hide other
-//! clients' rejections. A *reporter* is a gate (the Redis/etcd proxy) that notifies a node when it
-//! rejects one of its own clients.
+//! clients' rejections. A *reporter* is a gate that notifies a node when it rejects one of its own
+//! clients.
 //!
 //! The first rejection starts a *period*. Within it, the [`AuditThrottle`] admits the first of each
 //! group of similar rejections and only counts the rest. Its owner logs these counts when the

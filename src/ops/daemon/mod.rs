@@ -49,9 +49,8 @@ pub use terminal::{stderr_is_terminal, supports_color};
 /// The log target for plain lines to the operator's terminal, as opposed to structured events.
 pub const TERMINAL_TARGET: &str = "raft_node::terminal";
 
-/// The log target for events that only go to the event recorder (which retains a node's recent
-/// events for diagnosis), because the log prints the same information in another form, or has just
-/// printed it.
+/// The log target for events that only go to the event recorder, because the log prints the same
+/// information in another form, or has just printed it.
 pub const RECORDER_TARGET: &str = "raft_node::record";
 
 /// The log target for lines of the module `raft` that only the text log has. They sum up what the

@@ -1,5 +1,5 @@
-//! Support for a node or gate (the Redis/etcd proxy) that runs as a child of the supervisor, the
-//! `raft` process that starts and monitors them.
+//! Support for a node or gate that runs as a child of the supervisor, the `raft` process that
+//! starts and monitors them.
 //!
 //! The supervisor passes its process id in [`SUPERVISOR_PID_VARIABLE`]. The child's standard input is a
 //! socket, on which it sends the supervisor the notifications that it would otherwise send to
@@ -16,7 +16,7 @@ use rustix::process::{Signal, getppid, set_parent_process_death_signal};
 /// The variable with the supervisor's process id.
 pub const SUPERVISOR_PID_VARIABLE: &str = "RAFT_SUPERVISOR_PID";
 
-/// The variable that pins a gate to its node's history id (the hash of the cluster's first entry).
+/// The variable that pins a gate to its node's history id.
 pub const HISTORY_ID_VARIABLE: &str = "RAFT_SUPERVISOR_HISTORY";
 
 /// Returns the history id that the supervisor passed, if any.

@@ -22,7 +22,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// no-ops.
 pub struct ServiceManager {
     /// The notification socket and systemd's address. Without an address, the socket is connected
-    /// to the supervisor (a parent `raft` process; see `supervised.rs`).
+    /// to the supervisor (see `supervised.rs`).
     socket: Option<(UnixDatagram, Option<SocketAddr>)>,
     /// The variables that are still to be sent, each with its latest value.
     pending_variables: Vec<(&'static str, String)>,

@@ -1,6 +1,5 @@
 //! The state of one connection: its socket, its read and write buffers, and the identity of the
-//! remote side. That identity comes from the *hello*, the first message on a connection; see
-//! `handshake`.
+//! remote side. That identity comes from the hello; see `handshake`.
 
 use std::io::{self, IoSlice, Read, Write};
 use std::net::SocketAddr;

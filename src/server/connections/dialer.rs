@@ -36,7 +36,7 @@ const OBSERVED_DIAL_DELAYS: [Duration; 3] =
 /// Where a peer's address came from, ordered from most to least reliable.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum AddressSource {
-    /// The peer's own latest hello (its handshake message).
+    /// The peer's own latest hello.
     Hello,
     /// The configuration in the log.
     Log,

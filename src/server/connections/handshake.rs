@@ -6,9 +6,7 @@
 //! process, two processes running on copies of one data directory, or a directory that was lost or
 //! restored from a copy.
 //!
-//! An *incarnation* identifies a data directory, the *boot* count is the number of starts on that
-//! directory, and a *start number* identifies one process. An *epoch* is a generation of the
-//! cluster, which `raft-ctl recover` increments.
+//! A *start number* identifies one process.
 
 mod bootstrap_plan;
 mod rollback_detection;

@@ -20,8 +20,7 @@ pub(crate) struct PeerLink {
     pub(crate) connection: ConnectionId,
     /// Whether this node dialed the connection.
     pub(crate) is_outbound: bool,
-    /// The boot count in the member's hello (its handshake message). It increases with each
-    /// restart.
+    /// The boot count in the member's hello. It increases with each restart.
     pub(crate) boot: Boot,
     /// The address in the member's hello.
     pub(crate) address: String,

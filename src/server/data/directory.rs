@@ -4,9 +4,8 @@
 //! Both call `open_and_recover`, which runs all startup steps and uses `open_storage` to read the
 //! log and the state.
 //!
-//! A custom state machine that has its own files stores a *bookmark*, its position in the log, and
-//! can *resume* there instead of loading a snapshot. The *epoch* is the cluster's generation, which
-//! increases when the cluster is recovered from a lost majority.
+//! A custom state machine that has its own files stores a bookmark, and can resume from it instead
+//! of loading a snapshot.
 
 use std::path::{self, Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -42,7 +41,7 @@ pub enum DataDirectory {
 }
 
 impl DataDirectory {
-    /// The node that the directory belongs to, with its incarnation (the directory's random id).
+    /// The node that the directory belongs to, with its incarnation.
     #[must_use]
     pub fn member(&self) -> Member {
         match self {

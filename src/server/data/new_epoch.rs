@@ -1,7 +1,6 @@
-//! Handles the first start after `raft-ctl recover`, which begins a new *epoch* (cluster
-//! generation). The node whose log the other survivors adopt skips the indexes that the lost
-//! majority may have used: indexes serve as revisions and fencing tokens, so they must never be
-//! reused.
+//! Handles the first start after `raft-ctl recover`, which begins a new epoch. The node whose log
+//! the other survivors adopt skips the indexes that the lost majority may have used: indexes serve
+//! as revisions and fencing tokens, so they must never be reused.
 //!
 //! A log has no gaps, so the node applies all of it and writes the state as a snapshot at a
 //! [later index](super::continuation). The next start resets the log to that snapshot, and the other

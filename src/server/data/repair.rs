@@ -169,8 +169,7 @@ fn connect_to_peers(
     connections
 }
 
-/// Connects to the node at `address`, which must be in the same cluster and epoch (the cluster's
-/// generation).
+/// Connects to the node at `address`, which must be in the same cluster and epoch.
 ///
 /// # Errors
 ///

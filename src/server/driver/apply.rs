@@ -1,6 +1,6 @@
 //! Applies committed entries and installs snapshots, and notifies the affected clients and
-//! components. The event loop applies most entries itself. The rest are applied by a *job*, a unit
-//! of work on the executor thread.
+//! components. The event loop applies most entries itself. The rest are applied by a job on the
+//! executor thread.
 //!
 //! `Driver::replica` holds the state machine. `Driver::budget` limits each event loop iteration, in
 //! bytes and in *steps* (units of state machine work).
@@ -171,8 +171,7 @@ impl Driver {
         );
     }
 
-    /// Handles a *checkpoint*: an entry at which members compare their state hashes, and may take a
-    /// snapshot.
+    /// Handles a checkpoint, at which the node may take a snapshot.
     fn on_checkpoint_applied(&mut self, id: LogId, report: CheckpointReport, wants_snapshot: bool) {
         let Driver { consensus, replica, snapshots, capacity, .. } = self;
         replica.on_checkpoint_applied(consensus, report);

@@ -1,5 +1,4 @@
-//! Dispatches the outputs of the consensus core (the Raft state machine), in order, to the
-//! components that execute them.
+//! Dispatches the outputs of the consensus core, in order, to the components that execute them.
 //!
 //! The components are fields of `Driver`. Among them, `consensus` wraps the core, `replica` holds
 //! the state machine with the pending reads and writes, and `access` does access control. An

@@ -1,6 +1,6 @@
-//! The inputs of the driver, the sans-I/O layer around the Raft core, and their dispatch to its
-//! components. Among these, `replica` holds the state machine, `execution` schedules the jobs of
-//! the executor thread, and `capacity` does admission control.
+//! The inputs of the driver, and their dispatch to its components. Among these, `replica` holds the
+//! state machine, `execution` schedules the jobs of the executor thread, and `capacity` does
+//! admission control.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::Driver;
 use super::clients::{ClientIdentity, ClientOrigin, RequestError};
 use super::consensus::{ClientId, JobReport};
 
-/// An event that the shell (the node's I/O layer) passes to the driver.
+/// An event that the shell passes to the driver.
 #[derive(Debug)]
 pub enum DriverInput {
     /// Time has passed. This is the last input of each event loop iteration, except for
@@ -25,8 +25,7 @@ pub enum DriverInput {
     Clock,
     /// A message from a member that has passed the handshake.
     Message(Message),
-    /// A member reports its state hash at a checkpoint, a log entry at which the members compare
-    /// their states.
+    /// A member reports its state hash at a checkpoint.
     CheckpointReport { from: Member, report: CheckpointReport },
     /// A new connection to a member was established. The fields come from the member's hello, its
     /// handshake message.

@@ -1,7 +1,7 @@
 //! The driver's work in each event loop iteration, and the budgets that keep an iteration short.
 //!
-//! The *driver* handles requests without doing I/O. In each iteration the *shell*, the I/O layer,
-//! passes it the inputs and a tick, and then calls `poll` until no output remains.
+//! The driver handles requests without doing I/O. In each iteration the shell passes it the inputs
+//! and a tick, and then calls `poll` until no output remains.
 
 use raft_consensus::Input;
 use raft_model::Time;

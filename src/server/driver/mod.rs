@@ -124,8 +124,6 @@ impl Driver {
         replica.check_backlog(&mut consensus);
         let mut log = Log::new(consensus.metadata(), setup.max_batch_bytes);
         if replica.is_machine_on_disk() {
-            // An outline is a summary of a log segment, which lets startup skip reading the
-            // segment.
             log.files().request_outlines();
         }
         Driver {

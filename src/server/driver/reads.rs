@@ -1,5 +1,5 @@
 //! Routes a read that is ready to be served to the state machine, its scans and watches, or the
-//! executor, the thread that runs slow requests as *jobs*.
+//! executor.
 
 use bytes::BytesMut;
 use raft_state::machine::Error;

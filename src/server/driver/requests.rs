@@ -138,8 +138,7 @@ impl Driver {
         consensus.handle(Input::ChangeMembership { token, expected_index, members: new_members });
     }
 
-    /// Responds to an admin request, which concerns the node itself, or forwards it to the shell
-    /// (the I/O layer around the driver).
+    /// Responds to an admin request, which concerns the node itself, or forwards it to the shell.
     fn handle_admin_request(
         &mut self,
         client: ClientId,

@@ -1,5 +1,5 @@
-//! Getters and setters that the shell (the node's I/O layer) calls directly, rather than through a
-//! `DriverInput`. Most delegate to a component, where they are documented.
+//! Getters and setters that the shell calls directly, rather than through a `DriverInput`. Most
+//! delegate to a component, where they are documented.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -147,7 +147,7 @@ impl Driver {
         self.capacity.is_defragmenting(&self.replica, &self.snapshots, &self.execution)
     }
 
-    /// A lower bound on the age of the archive (the continuous backup), if there is one.
+    /// A lower bound on the age of the archive, if there is one.
     pub(crate) fn archive_age(&self) -> Option<Duration> {
         self.log.archive_age(&self.consensus)
     }
@@ -179,7 +179,7 @@ impl Driver {
         self.members.record_initial_level(level);
     }
 
-    /// The leader that this node follows, with the address from its hello (handshake message).
+    /// The leader that this node follows, with the address from its hello.
     pub(crate) fn followed_leader(&self) -> Option<(NodeId, String)> {
         let leader = self.members.followed_leader()?.id;
         Some((leader, self.consensus.peers().address(leader)?.to_owned()))

@@ -1,5 +1,4 @@
-//! Collects status, health and metrics from all components of the `Driver` (the node's logic around
-//! the Raft core), without modifying them.
+//! Collects status, health and metrics from all components of the `Driver`, without modifying them.
 
 use std::collections::BTreeMap;
 
@@ -66,7 +65,7 @@ pub struct Metrics {
     pub leader_changes: u64,
     /// The requests and logins that this node has rejected.
     pub local_rejections: RejectionCounts,
-    /// The rejections that gates (the Redis and etcd proxies) have reported to this node.
+    /// The rejections that gates have reported to this node.
     pub gate_rejections: RejectionCounts,
     /// The number of user and role changes that this node has appended for clients.
     pub permission_changes: u64,
@@ -82,7 +81,6 @@ impl Driver {
         let raft_status = self.consensus.raft().status();
         let metadata = self.consensus.metadata();
         let (snapshot, snapshot_time) = self.snapshots.newest();
-        // A checkpoint is a log entry at which the replicas compare their state hashes.
         let checkpoint = self.replica.latest_checkpoint();
         let state_hash_index = checkpoint.map_or(Index::ZERO, |report| report.index);
         let state_hash = checkpoint.map_or(0, |report| report.hash);

@@ -1,5 +1,5 @@
 //! Dispatches the results of the worker threads to the components that wait for them, and starts
-//! *jobs*, the executor thread's units of work. docs/architecture.md describes the threads.
+//! the executor's jobs. docs/architecture.md describes the threads.
 
 use std::time::Duration;
 
@@ -66,8 +66,7 @@ impl Driver {
 }
 
 /// The executor thread. For the key-value store, it runs Redis and etcd requests. For a custom
-/// state machine, it runs *machine jobs*, which apply entries, serve queries, or capture an *image*
-/// (the content of a snapshot).
+/// state machine, it runs *machine jobs*, which apply entries, serve queries, or capture an image.
 impl Driver {
     /// Starts the next executor job, if possible. Returns whether it made progress, which includes
     /// rejecting a request.

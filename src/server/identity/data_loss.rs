@@ -38,8 +38,8 @@ pub(crate) fn describe_data_loss(node: NodeId, detail: &str) -> String {
     )
 }
 
-/// Describes a boot count (the number of starts on a directory) lower than the known one. This does
-/// not prove data loss: an intact original also has a lower count than its clone.
+/// Describes a boot count lower than the known one. This does not prove data loss: an intact
+/// original also has a lower count than its clone.
 pub(crate) fn describe_lower_boot(node: NodeId, known_boot: Boot, boot: Boot) -> String {
     format!(
         "node {node} was started {known_boot} times, but this directory records {boot} starts: \

@@ -21,8 +21,8 @@ pub(crate) fn address_hash(address: &str) -> u64 {
 }
 
 /// Returns whether `node`, or a member of `known_config`, appears in `other_config`. Two clusters
-/// with the same `ClusterId` share no incarnation (random data directory id), so this distinguishes
-/// them when the bootstrap entry is unavailable.
+/// with the same `ClusterId` share no incarnation, so this distinguishes them when the bootstrap
+/// entry is unavailable.
 #[must_use]
 pub fn shares_members(
     node: Member,

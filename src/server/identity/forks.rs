@@ -1,10 +1,9 @@
 //! Fork detection. Two logs have *forked* if Raft cannot have produced both, as can happen after a
 //! data directory was rolled back or cloned.
 //!
-//! This module keeps the log's [`Lineage`] (its recent terms) up to date, and stops messages from
-//! peers with a forked log before they reach the Raft core. The lineage is stored in the
-//! *provenance*, the durable state of the rollback protocol. See docs/internals/rollback-protocol.md, and
-//! protection.rs for the fields.
+//! This module keeps the log's [`Lineage`] up to date, and stops messages from peers with a forked
+//! log before they reach the Raft core. The lineage is stored in the provenance. See
+//! docs/internals/rollback-protocol.md, and protection.rs for the fields.
 
 use raft_consensus::Raft;
 use raft_model::{

@@ -1,5 +1,5 @@
-//! The problems that `raft-ctl health` reports for a node that is in doubt (may have lost
-//! acknowledged state) or whose log has forked from a peer's.
+//! The problems that `raft-ctl health` reports for a node that is in doubt or whose log has forked
+//! from a peer's.
 
 use raft_consensus::Raft;
 use raft_model::DoubtReason;

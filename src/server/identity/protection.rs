@@ -187,8 +187,7 @@ impl RollbackProtection {
         }
     }
 
-    /// Checks a hello (handshake message) or a hello reply, whether or not its sender accepts this
-    /// node.
+    /// Checks a hello or a hello reply, whether or not its sender accepts this node.
     pub fn on_handshake(
         &mut self,
         now: Time,

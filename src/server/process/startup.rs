@@ -186,8 +186,7 @@ fn quarantine_diverged_state(
     directory: &Path,
     machine_type: &MachineType,
 ) -> ExitReason {
-    // Without its bookmark (its record of the last applied entry), a custom state machine is
-    // rebuilt at the next start.
+    // Without its bookmark, a custom state machine is rebuilt at the next start.
     if let Some(custom_machine) = machine_type.custom_machine()
         && let Err(revoke_error) = custom_machine.revoke_bookmark()
     {
@@ -443,7 +442,7 @@ fn open_or_repair(
             node,
             machine_type: options.machine_type.clone(),
             directory: absolute_data_path(config, node),
-            // The random values are an incarnation (a data directory id) and a seed.
+            // The random values are an incarnation and a seed.
             options: open_options(config, node, (rand::random(), rand::random())),
             is_stop_requested: &mut || {
                 // Retry notifications that the service manager had no buffer space for.

@@ -1,7 +1,7 @@
 //! `AutoJoin` handling in the handshake. A node with an empty directory includes a join request in
-//! each hello (handshake message), which makes it an *applicant*. Members reject it like any
-//! unknown node, but the leader also starts adding it. Once that membership change is committed,
-//! the node is admitted and receives the bootstrap entry.
+//! each hello, which makes it an *applicant*. Members reject it like any unknown node, but the
+//! leader also starts adding it. Once that membership change is committed, the node is admitted and
+//! receives the bootstrap entry.
 
 use raft_model::Member;
 use raft_ops::config::Address;

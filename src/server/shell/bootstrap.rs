@@ -1,10 +1,10 @@
-//! Cluster bootstrap: creates the bootstrap entry (the first log entry), offers it to other nodes,
-//! and abandons it if a competing entry takes precedence.
+//! Cluster bootstrap: creates the bootstrap entry, offers it to other nodes, and abandons it if a
+//! competing entry takes precedence.
 //!
 //! A node's `phase` is `Bootstrapping` until it has stored an entry, then `Serving`, and
 //! `Rebootstrapping` while it replaces that entry with a competing one. `Transitioning` is only a
 //! placeholder while the old phase is moved out. Frames and event names call bootstrapping
-//! "founding". A *hello* is the handshake message.
+//! "founding".
 
 use std::mem;
 

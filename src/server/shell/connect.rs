@@ -87,7 +87,7 @@ impl<I: Io> Server<I> {
             .retain(|target| target.node_id().is_some_and(|id| is_listed(id) || !is_discoverable));
     }
 
-    /// Records the address that member `id` advertised in its hello (handshake message).
+    /// Records the address that member `id` advertised in its hello.
     pub(super) fn record_advertised_address(&mut self, id: NodeId, address: &str) {
         if let Ok(address) = address.parse()
             && self.dialer.address(DialTarget::Node(id)).is_some()

@@ -1,14 +1,13 @@
-//! Inbound and outbound handshakes. The dialing side sends a *hello*, and the accepting side
-//! replies by admitting or rejecting it. In both messages, `party` describes the sender, and *tags*
-//! are the optional fields. Two nodes share a *history* if they have the same bootstrap entry, and
-//! a *link* is an established connection between members.
+//! Inbound and outbound handshakes. The dialing side sends a hello, and the accepting side replies
+//! by admitting or rejecting it. In both messages, `party` describes the sender, and *tags* are the
+//! optional fields. A *link* is an established connection between members.
 //!
 //! An inbound handshake runs in `handle_hello`, and an outbound one in `finish_connect` and
 //! `handle_hello_reply`. Between nodes, both end in `on_peer_connected`.
 //!
-//! Handshakes also detect a rolled-back or cloned data directory (docs/internals/rollback-protocol.md). A
-//! *safety rejection* (`is_guard`) means that the rejected node could break an earlier promise,
-//! such as a vote. A node is *in doubt* while it suspects that it has lost state.
+//! Handshakes also detect a rolled-back or cloned data directory
+//! (docs/internals/rollback-protocol.md). A *safety rejection* (`is_guard`) means that the rejected
+//! node could break an earlier promise, such as a vote.
 
 use std::net::SocketAddr;
 
@@ -444,10 +443,9 @@ impl<I: Io> Server<I> {
         if is_safety_rejection { self.on_safety_rejection(reply, &tags) } else { Ok(()) }
     }
 
-    /// Stops this node if a later epoch (cluster generation) was started without it, since such
-    /// nodes could together form a majority of the old epoch. A node that has a leader keeps
-    /// serving: in that case the majority wasn't lost, and only an operator can decide which side
-    /// to keep.
+    /// Stops this node if a later epoch was started without it, since such nodes could together
+    /// form a majority of the old epoch. A node that has a leader keeps serving: in that case the
+    /// majority wasn't lost, and only an operator can decide which side to keep.
     fn stop_if_superseded(&mut self, peer_info: &PeerInfo) -> Result<(), ExitReason> {
         let local_state = self.phase.local_state(self.is_stopping());
         let NodePhase::Serving(serving) = &self.phase else { return Ok(()) };

@@ -1,8 +1,7 @@
 //! Reads from the connections within per-iteration budgets, and dispatches the received frames.
 //!
-//! A connection starts with a *hello*, the handshake message. Its later frames go to the *driver*,
-//! which runs the Raft core and handles requests. There is no driver until the node has a cluster
-//! (`NodePhase::Serving`).
+//! A connection starts with a hello. Its later frames go to the driver. There is no driver until
+//! the node has a cluster (`NodePhase::Serving`).
 //!
 //! A connection `is_readable` while its socket may have data, and `is_ready` while it is queued to
 //! be read. The constants below limit the bytes per iteration, and `self.budget` limits the

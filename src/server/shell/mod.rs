@@ -260,8 +260,7 @@ impl<I: Io> Server<I> {
     pub fn finish_iteration(&mut self) -> Result<(), ExitReason> {
         self.tls.start_iteration();
         self.reverify_certificates();
-        // Read before accepting: each hello (handshake message) frees a slot for another pending
-        // handshake.
+        // Read before accepting: each hello frees a slot for another pending handshake.
         self.read_ready_connections()?;
         self.accept_connections();
         self.listener.finish_iteration(self.now, self.deadlines.contains(TimerKind::AcceptRetry));

@@ -76,8 +76,8 @@ impl<I: Io> Server<I> {
         Ok(())
     }
 
-    /// Returns whether the remote side has this cluster's id and *history*, the hash of the first
-    /// log entry. Releases up to 0.9 send only the id.
+    /// Returns whether the remote side has this cluster's id and history. Releases up to 0.9 send
+    /// only the id.
     pub(super) fn shares_history(&self, id: ConnectionId, peer_info: &PeerInfo) -> bool {
         let NodePhase::Serving(serving) = &self.phase else { return false };
         let peer_history = self.connections.identity_tags(id).and_then(|tags| tags.history);
@@ -125,7 +125,7 @@ impl<I: Io> Server<I> {
     ) -> Result<(), HandshakeError> {
         // The clone may have connected first, and must not cut this node off from the real member.
         // So the new process wins if it is serving together with another peer, while the existing
-        // process is *in doubt*: its log may lack acknowledged entries.
+        // process is in doubt.
         if let NodePhase::Serving(serving) = &self.phase
             && self
                 .connections

@@ -13,9 +13,9 @@ use crate::identity::rejections::{RejectionAction, RejectionContext};
 use crate::io_trait::Io;
 
 impl<I: Io> Server<I> {
-    /// Handles a *safety* rejection in the reply to this node's hello (handshake message). With it,
-    /// a member demands that this node stop because it could break an earlier promise, such as a
-    /// vote. The node then waits, exits, or restarts to quarantine its data directory.
+    /// Handles a *safety* rejection in the reply to this node's hello. With it, a member demands
+    /// that this node stop because it could break an earlier promise, such as a vote. The node then
+    /// waits, exits, or restarts to quarantine its data directory.
     pub(super) fn on_safety_rejection(
         &mut self,
         reply: &HelloReply,
@@ -43,11 +43,10 @@ impl<I: Io> Server<I> {
             (*code == HelloRejection::REMOVED, member_state == Some(MemberState::InUse));
         let is_temporary = match *code {
             HelloRejection::REMOVED => false,
-            // The peer lists this node id with another incarnation (data directory id).
+            // The peer lists this node id with another incarnation.
             HelloRejection::WIPED => is_peer_lagging,
             // The peer has sent the progress that it recorded for this node. It admits this node
-            // once this node is *in doubt*, that is, aware that it may have lost state; see
-            // docs/internals/rollback-protocol.md.
+            // once this node is in doubt; see docs/internals/rollback-protocol.md.
             _ => !is_id_taken && tags.known_progress.is_some(),
         };
         if is_temporary

@@ -1,6 +1,6 @@
-//! Runtime changes to settings and advertised values. Each change is propagated to the shell (the
-//! node's I/O layer), the driver (its request-handling layer) and the peers. Peers learn advertised
-//! values from the handshake, so announcing a change means redialing them (`redo_handshakes`).
+//! Runtime changes to settings and advertised values. Each change is propagated to the shell, the
+//! driver and the peers. Peers learn advertised values from the handshake, so announcing a change
+//! means redialing them (`redo_handshakes`).
 
 use std::time::Duration;
 

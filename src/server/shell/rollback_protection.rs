@@ -1,11 +1,8 @@
 //! Connects [`RollbackProtection`](crate::identity::RollbackProtection) to the handshakes, the peer
 //! connections and the disk.
 //!
-//! A node is *in doubt* after evidence that it may have lost acknowledged state, and *abstains*
-//! while it counts towards no quorum. An *incarnation* is the random id of a data directory, the
-//! *boot* count is the number of starts on it, and the *start* number is a random id of one
-//! process. The *lineage* is the log's recent terms and commit index, and the *provenance* is the
-//! protocol's durable state. See docs/internals/rollback-protocol.md.
+//! A node *abstains* while it counts towards no quorum. The *provenance* is the protocol's durable
+//! state. See docs/internals/rollback-protocol.md.
 
 use std::time::Duration;
 
@@ -113,9 +110,8 @@ impl<I: Io> Server<I> {
         }
     }
 
-    /// Acts on any evidence of a rollback or a fork in the hello (handshake message) or hello reply
-    /// of `peer`, which is authenticated and not a clone. `rejection` is set if the peer has
-    /// rejected this node.
+    /// Acts on any evidence of a rollback or a fork in the hello or hello reply of `peer`, which is
+    /// authenticated and not a clone. `rejection` is set if the peer has rejected this node.
     pub(super) fn handle_rollback_evidence(
         &mut self,
         id: ConnectionId,

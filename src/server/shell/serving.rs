@@ -1,6 +1,5 @@
-//! The serving phase of a cluster member: starts the *driver* (the request-handling layer around
-//! the Raft core), performs the I/O that it outputs, and forwards the worker threads' reports to
-//! it.
+//! The serving phase of a cluster member: starts the driver, performs the I/O that it outputs, and
+//! forwards the worker threads' reports to it.
 
 use std::time::Duration;
 

@@ -73,8 +73,8 @@ impl EtcdError {
         EtcdError::new(Code::try_from(code.cast_signed()).unwrap_or(Code::Internal), message)
     }
 
-    /// Whether the error means that the cluster has no leader, or that the gate (the `raft-gate`
-    /// proxy) can't reach the leader.
+    /// Whether the error means that the cluster has no leader, or that the gate can't reach the
+    /// leader.
     #[must_use]
     pub fn is_outage(&self) -> bool {
         [NO_LEADER, TIMED_OUT].contains(self)

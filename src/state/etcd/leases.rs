@@ -1,5 +1,5 @@
-//! The messages with which the gate (the `raft-gate` proxy) queries a node about etcd leases. Each
-//! lease is implemented as a session.
+//! The messages with which the gate queries a node about etcd leases. Each lease is implemented as
+//! a session.
 
 use bytes::Bytes;
 
@@ -15,7 +15,7 @@ crate::messages! {
 
     /// The response to a [`LeaseQuery`].
     Lease {
-        /// The log time (the leader's timestamp in the log) at which the query was evaluated.
+        /// The log time at which the query was evaluated.
         1 log_time: u64 [uint64],
         /// When the lease's session was opened, or `None` if the lease doesn't exist.
         2 opened_at: Option<u64> [uint64, optional],

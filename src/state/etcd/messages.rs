@@ -1,5 +1,4 @@
-//! The etcd API messages that the gate (the `raft-gate` proxy) shares with the node or with
-//! `raft-ctl import`.
+//! The etcd API messages that the gate shares with the node or with `raft-ctl import`.
 //!
 //! A `oneof` is declared as separate fields, which has the same wire format.
 

@@ -1,5 +1,5 @@
-//! The protobuf messages of the etcd API, and the requests in which the gate (the `raft-gate`
-//! proxy) and the client library send them to a node.
+//! The protobuf messages of the etcd API, and the requests in which the gate and the client library
+//! send them to a node.
 
 #![allow(missing_docs, reason = "not part of the stable API")]
 

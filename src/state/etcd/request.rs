@@ -1,5 +1,4 @@
-//! The protobuf messages that carry etcd requests between the gate (the `raft-gate` proxy) and a
-//! node.
+//! The protobuf messages that carry etcd requests between the gate and a node.
 //!
 //! - A [`Request`] contains a client's transaction, compaction or lease query, and gets one
 //!   response. The gate wraps a standalone `Range`, `Put` or `DeleteRange` in a

@@ -1,5 +1,5 @@
-//! The limit on the number of operations in an etcd transaction. The gate (the `raft-gate` proxy)
-//! sends its `MaxTxnOps` setting with each transaction, and the node clamps it to a fixed range.
+//! The limit on the number of operations in an etcd transaction. The gate sends its `MaxTxnOps`
+//! setting with each transaction, and the node clamps it to a fixed range.
 
 use super::raw_protobuf::raw_fields;
 

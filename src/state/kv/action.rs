@@ -1,7 +1,6 @@
 //! Actions: the steps that make up the two branches of a transaction.
 //!
-//! Newer actions require a minimum *feature level*, the version of the state machine rules that the
-//! cluster has agreed on.
+//! Newer actions require a minimum feature level.
 
 use raft_model::{ByteReader, DecodeError, PutBytes};
 

@@ -56,9 +56,8 @@ pub enum Command<'a> {
     OpenSession {
         /// The session to open.
         id: SessionId<'a>,
-        /// The idle timeout in log time (measured by the entries' timestamps), from 1 second to 366
-        /// days. The timeout in the [settings](super::Settings) applies instead if it is shorter,
-        /// or if this is `None`.
+        /// The idle timeout in log time, from 1 second to 366 days. The timeout in the
+        /// [settings](super::Settings) applies instead if it is shorter, or if this is `None`.
         timeout: Option<Duration>,
     },
     /// Closes a session. None of its commands takes effect afterwards, not even one that was sent

@@ -1,7 +1,4 @@
 //! Conditions: the comparisons that select which branch of a transaction is executed.
-//!
-//! A *feature level* is the version of the command set that all members support. *Log time* is the
-//! clock with which the leader timestamps entries.
 
 use std::cmp::Ordering;
 

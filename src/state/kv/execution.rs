@@ -1,9 +1,8 @@
 //! Leader-side execution: turns a batch of Redis commands or an etcd request into a log entry.
 //!
 //! The executor thread calls [`State::execute`] on its clone of the state. The request runs there
-//! as if its entry were being applied, and its *effects* (primitive writes) are recorded. The
-//! result is the command for that entry, which brings all nodes to the same state without running
-//! the request.
+//! as if its entry were being applied, and its effects are recorded. The result is the command for
+//! that entry, which brings all nodes to the same state without running the request.
 
 use bytes::BytesMut;
 use raft_model::{LogId, LogTime};
@@ -28,8 +27,8 @@ pub struct ExecutionResult {
     /// request is a retry or its session rejected it; the client then gets the response from
     /// applying the entry.
     pub response: Option<Vec<u8>>,
-    /// Whether the request did so much work that the executor should end its job (the group of
-    /// requests that it is running) after this request, to let other writes run.
+    /// Whether the request did so much work that the executor should end its job after this
+    /// request, to let other writes run.
     pub should_yield: bool,
     /// The store after this entry, which the leader can adopt instead of applying the effects again.
     pub prepared: Option<PreparedStore>,

@@ -1,5 +1,5 @@
 //! Key expiry: the policy that a command sets, and the resulting expiry that is reported to
-//! clients. Keys expire by *log time*, the timestamp that the leader puts into each entry.
+//! clients.
 
 use std::time::Duration;
 

@@ -1,5 +1,4 @@
-//! An index of the keys that expire, either at a log time (the timestamp of a log entry) or when
-//! their session ends.
+//! An index of the keys that expire, either at a log time or when their session ends.
 
 use std::ops::Bound;
 

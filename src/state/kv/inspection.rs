@@ -78,7 +78,7 @@ pub struct RangeQuery<'a> {
 pub struct InspectedPage<'a> {
     /// The last applied entry. It is the same in all pages of a response.
     pub id: LogId,
-    /// The highest log time (the leader's timestamp) of any entry up to and including `id`.
+    /// The highest log time of any entry up to and including `id`.
     pub log_time: LogTime,
     /// The session timeout in the [settings](super::Settings), which caps the timeout of every
     /// session.

@@ -1,6 +1,6 @@
 //! A view of the store that excludes *hidden* keys. A key is hidden if it has expired by the log
-//! time (the timestamp) of the last applied entry but hasn't been deleted yet, because too many
-//! keys expired at once. Log time never decreases, so a hidden key never becomes visible again.
+//! time of the last applied entry but hasn't been deleted yet, because too many keys expired at
+//! once. Log time never decreases, so a hidden key never becomes visible again.
 //!
 //! The store keeps all keys in one tree. Its expiry index holds the keys that aren't permanent,
 //! ordered both by key and by expiry time. A key is hidden if its expiry time is <=

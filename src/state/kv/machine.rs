@@ -2,9 +2,8 @@
 //! methods.
 //!
 //! The *backlog* consists of expired keys that haven't been deleted yet (see `expiry_backlog.rs`).
-//! A command deletes one of them per *step* (unit of work), and costs `1 + extra_steps`. A
-//! *prepared* store is the result of an entry, computed in advance on a clone (see
-//! `store/prepared.rs`).
+//! A command deletes one of them per step, and costs `1 + extra_steps`. A *prepared* store is the
+//! result of an entry, computed in advance on a clone (see `store/prepared.rs`).
 
 use bytes::BytesMut;
 use raft_model::{DecodeError, LogTime};

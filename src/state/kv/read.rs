@@ -1,8 +1,8 @@
 //! The read path: evaluates gets, lookups and scans, and encodes their responses.
 //!
-//! Queries read through a [`LiveView`], so they omit *hidden* keys, which have expired but haven't
-//! been deleted yet. Responses are bounded in size: a get or a lookup may cover only its leading
-//! keys, and a scan returns one *page* of keys with a cursor for the next page.
+//! Queries read through a [`LiveView`], so they omit hidden keys. Responses are bounded in size: a
+//! get or a lookup may cover only its leading keys, and a scan returns one *page* of keys with a
+//! cursor for the next page.
 
 use bytes::{BufMut, BytesMut};
 use raft_model::DecodeError;

@@ -9,8 +9,7 @@ use super::operation::Operation;
 /// decoding to avoid a second pass over a transaction's actions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct CommandRequirements {
-    /// The minimum feature level (the version of the state machine rules) at which all nodes can
-    /// decode the command.
+    /// The minimum feature level at which all nodes can decode the command.
     pub(super) feature_level: u32,
     /// The length of the longest new value.
     pub(super) max_value_len: usize,

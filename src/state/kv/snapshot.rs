@@ -168,8 +168,7 @@ fn release_written_fields(store: &mut Store, cursor: &mut SnapshotCursor) {
 struct SnapshotCursor {
     /// The last key that was written. Initially empty, which sorts before all keys.
     last_key: Vec<u8>,
-    /// The rank (zero-based position) of the next field, if `last_key` holds a partially written
-    /// map.
+    /// The rank of the next field, if `last_key` holds a partially written map.
     next_field_rank: Option<usize>,
 }
 

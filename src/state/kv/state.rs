@@ -52,7 +52,7 @@ impl State {
         self.0.common.applied()
     }
 
-    /// The log time (the leader's timestamp) as of the last applied entry.
+    /// The log time as of the last applied entry.
     #[must_use]
     pub const fn log_time(&self) -> LogTime {
         self.0.common.log_time()
@@ -70,8 +70,7 @@ impl State {
         self.0.common.permissions()
     }
 
-    /// The current feature level: the version of the state machine rules that the cluster has
-    /// agreed on.
+    /// The current feature level.
     #[must_use]
     pub const fn feature_level(&self) -> u32 {
         self.0.common.feature_level()

@@ -129,8 +129,7 @@ impl Value {
         Value::from_root(kind, root)
     }
 
-    /// Returns the map without the fields at `ranks` (zero-based positions). At least one field
-    /// must remain.
+    /// Returns the map without the fields at `ranks`. At least one field must remain.
     pub(super) fn without_fields(self, ranks: Range<usize>) -> Value {
         let (kind, root) = self.into_root().expect("the value is a map");
         Value::from_root(kind, root.remove(ranks).expect("at least one field remains"))

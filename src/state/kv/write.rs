@@ -256,9 +256,8 @@ impl Store {
         out: &mut BytesMut,
     ) {
         if let Err(rejection) = self.execute_operation(operation, context, value_budget, out) {
-            // Redis returns different errors for incrementing a map and a non-numeric
-            // string. For a map, respond with the key's state, so that the gate (the
-            // `raft-gate` proxy) can distinguish the two cases.
+            // Redis returns different errors for incrementing a map and a non-numeric string. For a
+            // map, respond with the key's state, so that the gate can distinguish the two cases.
             let key = operation.key();
             match (rejection, self.get_typed(key)) {
                 (CommandRejection::NotANumber, Some((TypedValue::Map(_), _))) => {

@@ -6,8 +6,7 @@
 //!
 //! 1. Decode the entry. If that fails, nothing has changed yet. After this, only hashing at a
 //!    checkpoint can fail.
-//! 2. Start the entry: advance log time (the leader's timestamp), and remove expired sessions and
-//!    keys.
+//! 2. Start the entry: advance log time, and remove expired sessions and keys.
 //! 3. Execute the entry. A command starts with an [`Envelope`], which identifies the client's
 //!    session. The session may reject the command, or recognise a retry and return the cached
 //!    response. Otherwise the state machine runs the command, and the session caches the response.

@@ -48,8 +48,8 @@ pub enum Envelope<'a> {
 pub struct SessionId<'a> {
     /// A name of the client's choice, 1 to [`MAX_SESSION_NAME_BYTES`](crate::kv::MAX_SESSION_NAME_BYTES) bytes.
     pub name: &'a [u8],
-    /// The log time (the leader's timestamp in the log) that the cluster reported to the client
-    /// when the session started. It is the same in every command of the session and in every retry.
+    /// The log time that the cluster reported to the client when the session started. It is the
+    /// same in every command of the session and in every retry.
     pub opened_at: LogTime,
 }
 

@@ -1,5 +1,4 @@
-//! Compares the state hashes that the replicas report at *checkpoints*, the log entries that the
-//! leader proposes for this purpose.
+//! Compares the state hashes that the replicas report at checkpoints.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -28,8 +28,8 @@ const MAX_SESSIONS: u32 = 1 << 20;
 pub(crate) const MIN_RESPONSE_CACHE_BYTES: u64 = 8 << 20;
 const MAX_RESPONSE_CACHE_BYTES: u64 = 16 << 30;
 
-/// Limits and timeouts that are part of the replicated state. The bootstrap entry (the cluster's
-/// first) sets them, and only a later entry changes them.
+/// Limits and timeouts that are part of the replicated state. The bootstrap entry sets them, and
+/// only a later entry changes them.
 ///
 /// ```
 /// # mod raft_node { pub use raft_state::kv; }
@@ -39,8 +39,7 @@ const MAX_RESPONSE_CACHE_BYTES: u64 = 16 << 30;
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Settings {
-    /// A session expires when this much log time (measured by the entries' timestamps) has passed
-    /// since its last command.
+    /// A session expires when this much log time has passed since its last command.
     pub session_timeout: Duration,
     /// The maximum number of sessions. Above it, the least recently active session is evicted;
     /// sessions with keys are evicted last.

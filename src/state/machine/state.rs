@@ -37,7 +37,7 @@ pub struct CommonState {
     /// The last applied entry.
     #[doc(hidden)]
     pub applied: LogId,
-    /// The log time (the leader's timestamp) of the last applied entry.
+    /// The log time of the last applied entry.
     #[doc(hidden)]
     pub log_time: LogTime,
 }

@@ -73,7 +73,7 @@ impl<D: Disk> EmptyDirectory<D> {
     }
 
     /// Like [`EmptyDirectory::bootstrap`], but for a node that joins a cluster that has since
-    /// advanced to `epoch` (a later cluster generation).
+    /// advanced to a later `epoch`.
     pub fn bootstrap_in_epoch(
         mut self,
         bootstrap: &BootstrapEntry,

@@ -1,6 +1,4 @@
 //! The file names in a data directory. docs/specs/file-formats.md describes the files.
-//!
-//! A segment's *ordinal* is its sequence number, and an *epoch* is a generation of the cluster.
 
 use std::path::{Path, PathBuf};
 

@@ -50,9 +50,8 @@ impl StorageDirectory {
         epoch::check(disk, path, plan)
     }
 
-    /// Durably starts a new epoch (cluster generation) in the directory at `path`. An interrupted
-    /// call leaves the directory in either the old or the new epoch, and can be retried with the
-    /// same plan.
+    /// Durably starts a new epoch in the directory at `path`. An interrupted call leaves the
+    /// directory in either the old or the new epoch, and can be retried with the same plan.
     ///
     /// # Panics
     ///

@@ -28,7 +28,7 @@ use super::{AccessMode, Disk, DiskFile, StorageError, SyncMode};
 /// The part of a recovery plan that applies to one data directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct EpochPlan {
-    /// The node id and incarnation (the directory's random id) that the directory must have.
+    /// The node id and incarnation that the directory must have.
     pub member: Member,
     /// The cluster that the directory must belong to.
     pub cluster: ClusterId,

@@ -7,7 +7,7 @@ use crate::startup::log_cluster;
 use crate::startup::log_recovery::{ScannedLog, read_log};
 use crate::{Disk, SnapshotFileError, SnapshotHeader, StorageError, TornTail};
 
-/// Everything that the plan for a new epoch (cluster generation) needs to know about one directory.
+/// Everything that the plan for a new epoch needs to know about one directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DirectorySummary {
     /// The directory's metadata: identity, term and vote.

@@ -58,7 +58,7 @@ pub struct StoredEntry {
     /// The name of the segment file.
     pub segment: String,
     pub offset: u64,
-    /// Whether this is the last entry of its block (one group commit).
+    /// Whether this is the last entry of its block.
     pub ends_block: bool,
 }
 

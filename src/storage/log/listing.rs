@@ -15,7 +15,7 @@ use crate::{AccessMode, Disk, DiskFile, StorageError};
 
 #[derive(Debug, Default)]
 pub(crate) struct LogListing {
-    /// Sorted by ordinal (the sequence number in the file name).
+    /// Sorted by ordinal.
     pub(crate) segments: Vec<SegmentFile>,
     pub(crate) temp_files: Vec<String>,
     /// Corrupt segments that a repair has saved as `.bad` files.
@@ -134,7 +134,7 @@ impl SegmentFile {
 }
 
 /// Returns whether a segment has the same cluster as the previous segment, and the same or a later
-/// epoch (cluster generation).
+/// epoch.
 fn is_same_cluster(previous: &SegmentHeader, header: &SegmentHeader) -> bool {
     match (previous.identity.cluster, header.identity.cluster) {
         (Some((prev_cluster, prev_epoch)), Some((cluster, epoch))) => {

@@ -1,9 +1,9 @@
 //! The in-memory index of where log entries are on disk. Recovery builds it, the log thread updates
 //! it, and the file thread uses it to read entries.
 //!
-//! A segment file is identified by its *ordinal* (sequence number) and holds *blocks*, one per
-//! group commit. Each segment and block names the entry that it follows (`prev`), and a block
-//! replaces any entries after that one.
+//! A segment file is identified by its ordinal and holds *blocks*, one per group commit. Each
+//! segment and block names the entry that it follows (`prev`), and a block replaces any entries
+//! after that one.
 
 use std::collections::VecDeque;
 

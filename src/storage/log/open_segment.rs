@@ -1,5 +1,5 @@
-//! The log segment that is currently being appended to. It is created from a spare (a preallocated
-//! file) and filled with *blocks*, each of which holds the entries of one write.
+//! The log segment that is currently being appended to. It is created from a spare and filled with
+//! *blocks*, each of which holds the entries of one write.
 
 use std::{iter, mem};
 
@@ -25,8 +25,8 @@ pub(crate) struct OpenSegment<D: Disk> {
     block_count: u64,
     /// Everything before this offset is durable.
     synced_end: u64,
-    /// Whether the last block has entries, so that a mark (an empty block) is needed to record that
-    /// the block is durable.
+    /// Whether the last block has entries, so that a mark is needed to record that the block is
+    /// durable.
     needs_mark: bool,
     /// The vectors of an earlier block, kept to reuse their allocations.
     recycled: (Vec<TermRun>, Vec<Extent>),

@@ -1,6 +1,6 @@
 //! The `hardstate` file: term, vote, boot count, the position up to which the log is durable, the
-//! log time of the last clean shutdown, and the log's provenance (the state that is needed to
-//! detect a rolled-back directory; see docs/internals/rollback-protocol.md).
+//! log time of the last clean shutdown, and the log's provenance (see
+//! docs/internals/rollback-protocol.md).
 //!
 //! The file holds two copies of the record. An update is written and synced to the first copy, then
 //! to the second. One copy is therefore intact at all times, and later bit rot in a single copy
@@ -33,8 +33,8 @@ const FLAG_CLEAN_SHUTDOWN: u16 = 2;
 /// Where the stop time is in the page's body: at its end, because the provenance varies in length.
 const STOP_TIME_OFFSET: usize = PAGE_BYTES - PAGE_BODY_OFFSET - 16;
 
-/// Stored in the quarantine field while the node is in doubt (its data may have been rolled back),
-/// so that release 0.10 doesn't let it vote either.
+/// Stored in the quarantine field while the node is in doubt, so that release 0.10 doesn't let it
+/// vote either.
 const IN_DOUBT_CODE: u64 = 1;
 
 /// The maximum for counters that increase on every startup. It is far below [`MAX_COUNTER`], so
@@ -50,7 +50,7 @@ pub struct DurableFloor {
 }
 
 /// Why the next startup must quarantine data (move it to `set-aside/`), unless the epoch changes
-/// first. The epoch is the cluster generation, which `raft-ctl recover` increments.
+/// first.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum QuarantineReason {
     /// The cluster has moved on without this directory, so all of it is quarantined.

@@ -23,7 +23,7 @@ pub struct DirectoryIdentity {
     pub node: NodeId,
     /// Identifies the data directory itself. Chosen at random when the directory is formatted.
     pub incarnation: Incarnation,
-    /// The cluster and its epoch (generation), once the node is part of a cluster.
+    /// The cluster and its epoch, once the node is part of a cluster.
     pub cluster: Option<(ClusterId, Epoch)>,
 }
 

@@ -29,8 +29,8 @@ const UNSYNCED_OFFSET: u64 = 0;
 /// The copies are far enough apart that they don't share a device block.
 const SYNCED_OFFSETS: [u64; 2] = [32_768, 65_536];
 
-/// Returns the provenance in `record` (the rollback protocol's persistent state; see
-/// docs/internals/rollback-protocol.md), updated from the lineage file.
+/// Returns the provenance in `record` (see docs/internals/rollback-protocol.md), updated from the
+/// lineage file.
 pub(crate) fn load_provenance<D: Disk>(
     disk: &D,
     layout: &DirectoryLayout,

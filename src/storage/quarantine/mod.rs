@@ -162,8 +162,7 @@ impl<D: Disk> PendingQuarantine<D> {
         Ok(read_log(&self.disk, target, AccessMode::Read, &self.hard_state.record)?.bootstrap)
     }
 
-    /// Removes the lineage file (the log's recent terms) and any data files left by an interrupted
-    /// startup.
+    /// Removes the lineage file and any data files left by an interrupted startup.
     fn remove_log(&self) -> Result<(), StorageError> {
         let PendingQuarantine { disk, layout, .. } = self;
         for directory in [&layout.log, &layout.snapshots, &layout.outlines] {
@@ -177,8 +176,8 @@ impl<D: Disk> PendingQuarantine<D> {
         sync_if_exists(disk, &layout.root)
     }
 
-    /// Creates a new log and marks the node as in doubt (its data may have been rolled back). If
-    /// the bootstrap entry is lost, a repair fetches the leader's log.
+    /// Creates a new log and marks the node as in doubt. If the bootstrap entry is lost, a repair
+    /// fetches the leader's log.
     fn create_log(
         self,
         bootstrap: Option<BootstrapEntry>,

@@ -10,7 +10,7 @@ use crate::metadata::lineage;
 use crate::quarantine::log_copy::copy_log;
 use crate::{Disk, QuarantineReason, StorageError};
 
-/// The lineage (recent terms) of another node's log, which identifies its branch.
+/// The lineage of another node's log, which identifies its branch.
 #[derive(Clone, Debug, Default)]
 pub struct PeerLineage {
     pub lineage: Lineage,

@@ -28,8 +28,8 @@ pub trait LogProvider {
     fn log(&mut self, prev_candidates: &[LogId], until: Option<LogId>)
     -> Result<RemoteLog, String>;
 
-    /// Fetches the lineage (recent terms) of the node's log, which shows whether that log has
-    /// forked from the local one. It is empty if the node can't provide one.
+    /// Fetches the lineage of the node's log, which shows whether that log has forked from the
+    /// local one. It is empty if the node can't provide one.
     fn fetch_lineage(&mut self) -> Result<PeerLineage, String> {
         Ok(PeerLineage::default())
     }

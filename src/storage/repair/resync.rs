@@ -115,7 +115,7 @@ impl<D: Disk> LogRepair<D> {
         let ordinals = names.iter().filter_map(|name| parse_segment_name(name));
         let max_ordinal = ordinals.map(|(ordinal, _)| ordinal).max().unwrap_or(0);
         // The new log is a single *reset* segment, which makes all segments with a lower ordinal
-        // (sequence number) obsolete. `floor` is the durable position in the hard state.
+        // obsolete. `floor` is the durable position in the hard state.
         let ordinal = max_ordinal.max(record.floor.ordinal) + 1;
         let log_cluster = self.map.segments().back().and_then(|last| last.header.identity.cluster);
         let identity = DirectoryIdentity {
@@ -166,7 +166,7 @@ impl<D: Disk> Resync<D> {
     /// kept.
     pub fn finish(self) -> Result<RepairReport, StorageError> {
         let Resync { repair, mut writer, header, term, last, fetched_entries } = self;
-        // With a minimum offset of 0, this appends exactly one mark (an empty block).
+        // With a minimum offset of 0, this appends exactly one mark.
         writer.pad_to(last, 0)?;
         let verified = writer.finish(last)?;
         let LogRepair { disk, layout, hard_state: loaded, .. } = &repair;

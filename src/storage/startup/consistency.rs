@@ -1,7 +1,7 @@
 //! Checks that the identity, hard state, log and snapshots of a data directory are consistent.
 //!
 //! The identity file, the hard state and each segment header all record the cluster id and its
-//! *epoch*, a generation number that increases when an operator recovers from a lost quorum.
+//! epoch.
 
 use raft_model::{BootstrapEntry, ClusterId, Epoch, Index, LogId};
 
@@ -12,8 +12,7 @@ use crate::snapshot::{self, SnapshotListing, SnapshotSelection};
 use crate::startup::log_recovery::ScannedLog;
 use crate::{AccessMode, Corruption, Disk, StorageError};
 
-/// Checks that the identity file and the hard state name the same node and incarnation (the
-/// directory's random id).
+/// Checks that the identity file and the hard state name the same node and incarnation.
 pub(crate) fn check_owner(
     layout: &DirectoryLayout,
     identity: &DirectoryIdentity,

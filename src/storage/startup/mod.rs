@@ -5,9 +5,9 @@
 //! modification, the next startup repeats it.
 //!
 //! The identity file and the hard state file each hold two copies of their record. Besides the term
-//! and vote, the hard state has the *boot* count (the number of starts) and the *floor* up to which
-//! the log is known to be durable. A log that lacks its snapshot's last entry is *reset*: it starts
-//! again after that entry.
+//! and vote, the hard state has the boot count and the *floor* up to which the log is known to be
+//! durable. A log that lacks its snapshot's last entry is *reset*: it starts again after that
+//! entry.
 
 mod consistency;
 pub(super) mod log_recovery;

@@ -222,8 +222,8 @@ fn extreme_values_with_valid_checksums_do_not_panic() {
     }
 }
 
-/// Modifies the last block, which is a mark (an empty block), fixes its checksum, and returns the
-/// corruption that recovery reports.
+/// Modifies the last block, which is a mark, fixes its checksum, and returns the corruption that
+/// recovery reports.
 fn corrupt_last_mark(modify: impl FnOnce(&mut [u8])) -> Corruption {
     let (disk, _) = small_directory(true);
     disk.corrupt(&disk.files_with_extension("seg").pop().unwrap(), |bytes| {

@@ -1,5 +1,5 @@
-//! Tests starting a new epoch (cluster generation) after a loss of quorum, including crashes and
-//! I/O errors at every disk operation.
+//! Tests starting a new epoch after a loss of quorum, including crashes and I/O errors at every
+//! disk operation.
 
 use super::*;
 

@@ -1,5 +1,4 @@
-//! Tests that recovery from outlines (cached segment summaries) yields the same log as reading
-//! every segment.
+//! Tests that recovery from outlines yields the same log as reading every segment.
 
 use super::*;
 

@@ -4,7 +4,7 @@ use super::corruption::{PersistedState, recover_state, restarted_node, small_opt
 use super::*;
 
 /// A directory with segments from three runs. A suffix of the log was overwritten, and the last
-/// block is a mark (an empty block).
+/// block is a mark.
 fn test_directory() -> (FaultyDisk, PersistedState) {
     let (disk, mut node) = restarted_node();
     append(&mut node.writer, log_id(3, 9), commands(3, 10, 2, 2500));

@@ -1,5 +1,4 @@
-//! Tests the log writer and the file worker on a healthy disk. A *spare* is a preallocated segment,
-//! and a *mark* is an empty block that records that the log is durable.
+//! Tests the log writer and the file worker on a healthy disk.
 
 use super::*;
 

@@ -1,5 +1,5 @@
 //! The log thread's worker. It appends blocks of entries, persists the hard state and rotates
-//! segments. A new segment is made from a *spare*, a file that the file thread has preallocated.
+//! segments. A new segment is made from a spare that the file thread has preallocated.
 
 use std::io;
 use std::sync::Arc;
@@ -266,8 +266,8 @@ impl<D: Disk> LogWriter<D> {
         Ok(LogOutcome::Written { seq, bytes: 0, rotation })
     }
 
-    /// Replaces the bootstrap entry (the log's first entry), and removes all later entries, of
-    /// which there may be at most one per term.
+    /// Replaces the bootstrap entry, and removes all later entries, of which there may be at most
+    /// one per term.
     fn rebootstrap(&mut self, bootstrap: &BootstrapEntry) -> Result<LogOutcome, StorageError> {
         {
             let map = self.shared.log_map();

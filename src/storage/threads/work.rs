@@ -43,8 +43,8 @@ pub enum LogWork {
         /// The last entry of the snapshot.
         base: LogId,
     },
-    /// Replace the bootstrap entry (the cluster's first) and remove all later entries, of which
-    /// there may be at most one per term. Term and vote are preserved.
+    /// Replace the bootstrap entry and remove all later entries, of which there may be at most one
+    /// per term. Term and vote are preserved.
     Rebootstrap { bootstrap: BootstrapEntry },
     /// Sync everything and record a clean shutdown.
     Stop,
@@ -210,8 +210,7 @@ pub enum FileWork {
     },
     /// Measure the available disk space.
     MeasureSpace,
-    /// Write the outline (summary) of a sealed segment, so that startup can skip reading the
-    /// segment.
+    /// Write the outline of a sealed segment, so that startup can skip reading the segment.
     WriteOutline,
     /// Drop this value. It may be large, and freeing its memory takes time.
     Free(Box<dyn Any + Send>),

@@ -1,5 +1,5 @@
-//! Tests of the handshake (a *hello* and its reply): validation, detection of foreign protocols,
-//! and forward compatibility.
+//! Tests of the handshake (a hello and its reply): validation, detection of foreign protocols, and
+//! forward compatibility.
 
 use super::*;
 

@@ -1,5 +1,4 @@
-//! Fixtures for tests and benchmarks that run a driver without its shell. The driver is the
-//! I/O-free part of a node, and the shell is the layer that adds sockets, clocks and threads.
+//! Fixtures for tests and benchmarks that run a driver without its shell.
 
 use std::path::Path;
 use std::time::Duration;
@@ -31,7 +30,7 @@ pub fn id(node_id: u16) -> NodeId {
     NodeId::new(node_id).expect("node ids start at 1")
 }
 
-/// Returns a member whose incarnation (the id of its data directory) is derived from `node_id`.
+/// Returns a member whose incarnation is derived from `node_id`.
 pub fn member(node_id: u16) -> Member {
     Member { id: id(node_id), incarnation: Incarnation(1000 + u128::from(node_id)) }
 }

@@ -115,7 +115,7 @@ impl FakeNode {
         self.shared.requests.lock().unwrap().len()
     }
 
-    /// The hellos (handshake messages) received so far.
+    /// The hellos received so far.
     pub fn hellos(&self) -> Vec<Hello> {
         self.shared.hellos.lock().unwrap().clone()
     }

@@ -1,5 +1,5 @@
-//! Nodes and clusters for tests and benchmarks: a fake node, a driver (the I/O-free part of a
-//! node), an in-process node, and clusters of real processes.
+//! Nodes and clusters for tests and benchmarks: a fake node, a driver, an in-process node, and
+//! clusters of real processes.
 
 #![allow(missing_docs, clippy::unwrap_used, reason = "this is test code")]
 

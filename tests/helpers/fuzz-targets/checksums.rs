@@ -106,7 +106,7 @@ pub(crate) fn fix_file(name: &str, contents: &mut [u8]) {
 /// The alignment of the blocks in a segment.
 const SECTOR_BYTES: usize = 512;
 
-/// Returns the offsets of everything that looks like a block (the entries of one group commit).
+/// Returns the offsets of everything that looks like a block.
 pub(crate) fn block_offsets(segment: &[u8]) -> Vec<usize> {
     let Some(salt) = segment.get(88..96) else { return Vec::new() };
     let magic: Vec<u8> = salt.iter().zip(b"RAFTBLOK").map(|(salt, magic)| salt ^ magic).collect();

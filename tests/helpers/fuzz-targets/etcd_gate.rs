@@ -1,4 +1,4 @@
-//! Fuzzes the parsing of etcd request bodies in the gate, the proxy for Redis and etcd clients.
+//! Fuzzes the parsing of etcd request bodies in the gate.
 
 use raft_gate::fuzzing::{EtcdProtocol, parse_etcd_stream};
 use serde_json::{Deserializer, Map, Value};

@@ -1,5 +1,4 @@
-//! Fuzzes the protobuf messages between the gate (the proxy for etcd clients) and a node: requests,
-//! watch polls and responses.
+//! Fuzzes the protobuf messages between the gate and a node: requests, watch polls and responses.
 
 use bytes::{Bytes, BytesMut};
 use prost::Message;

@@ -24,8 +24,7 @@ pub(crate) struct DirectoryFixture {
     /// All entries that were ever written.
     pub(crate) written_entries: BTreeSet<Vec<u8>>,
     /// The entries that the log must contain as long as the rest of the directory is intact. They
-    /// precede the durable floor (the log position recorded in the hard state), and nothing after
-    /// the floor replaces them.
+    /// precede the durable floor, and nothing after the floor replaces them.
     pub(crate) durable_entries: Vec<Vec<u8>>,
 }
 

@@ -1,5 +1,5 @@
 //! Fuzzes the execution of Redis commands, and the encodings of their batches (commands that are
-//! sent to a node together), replies and effects (the resulting writes, as they are logged).
+//! sent to a node together), replies and effects.
 
 use bytes::{Bytes, BytesMut};
 use raft_commands::redis::elements::{self, RestoreTarget};

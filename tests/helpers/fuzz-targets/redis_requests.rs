@@ -1,4 +1,4 @@
-//! Fuzzes the parser for Redis (RESP) requests in the gate, the proxy for Redis and etcd clients.
+//! Fuzzes the parser for Redis (RESP) requests in the gate.
 
 use bytes::Bytes;
 use raft_gate::fuzzing::{

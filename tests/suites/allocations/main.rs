@@ -1,5 +1,5 @@
 //! Checks that a warmed-up node stays within a budget of heap allocations per write, both in its
-//! driver (the I/O-free part of the event loop) and in its log thread.
+//! driver and in its log thread.
 
 mod largest_replies;
 mod serde_snapshot;

@@ -318,7 +318,6 @@ fn malformed_commands_never_reach_the_log() {
     assert_eq!(cluster.node(leader).driver.raft().last_log_id(), last_id_before);
 }
 
-/// A checkpoint is a log entry at which all nodes compare their state hashes.
 #[test]
 fn all_replicas_report_the_same_state_at_checkpoints() {
     let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::default());

@@ -1,8 +1,8 @@
 //! The test harness: a cluster of drivers with a simulated network, disks and clients, and switches
 //! for injecting faults.
 //!
-//! A driver is the I/O-free part of a node. The harness does the work of the node's log, file,
-//! executor and snapshot threads inline; see "Threads" in docs/architecture.md.
+//! The harness does the work of the node's log, file, executor and snapshot threads inline; see
+//! "Threads" in docs/architecture.md.
 
 pub(crate) mod clients;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -1,7 +1,7 @@
 //! Tests etcd requests: reads at earlier revisions, polls, limits and permissions.
 //!
-//! The tests stand in for the gate, the proxy for etcd clients, which serves watches by polling a
-//! node for changes. Writes and expensive reads run as jobs on the node's executor thread.
+//! The tests stand in for the gate, which serves watches by polling a node for changes. Writes and
+//! expensive reads run as jobs on the node's executor thread.
 
 mod history;
 mod memory;

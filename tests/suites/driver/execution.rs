@@ -1,8 +1,7 @@
 //! Tests the execution of Redis commands.
 //!
 //! A request holds a batch of calls, each a single command or a transaction. The leader runs
-//! batches on its executor thread, in units of work called jobs, and then logs their effects (the
-//! resulting writes).
+//! batches on its executor thread, and then logs their effects.
 
 use std::time::Duration;
 
@@ -540,7 +539,6 @@ fn reply_too_large_to_cache_does_not_share_its_entry() {
     assert_eq!(call(&mut cluster, leader, redis_read("GET n")), Reply::bulk("1"));
 }
 
-/// Log time is the leader's clock for entries, by which keys and sessions expire.
 #[test]
 fn long_job_times_out_writes_pauses_log_time_and_shows_in_health() {
     let (mut cluster, leader) = redis_cluster(ClusterSpec::default());

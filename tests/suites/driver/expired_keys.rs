@@ -1,5 +1,5 @@
-//! Tests reads of keys that have expired. Keys expire by log time, the timestamp that the leader
-//! puts into each entry, and are deleted when a later entry is applied.
+//! Tests reads of keys that have expired. Keys expire by log time, and are deleted when a later
+//! entry is applied.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Tests heavy entries: entries with so many effects (individual writes to the store) that the
-//! executor thread applies them instead of the event loop.
+//! Tests heavy entries: entries with so many effects that the executor thread applies them instead
+//! of the event loop.
 
 use raft_commands::redis::Reply;
 use raft_wire::{Consistency, RequestBody};

@@ -1,5 +1,5 @@
-//! Tests that log time (the timestamp in each entry) never runs faster than real time, so that
-//! nothing expires early, and that a restart of an idle cluster doesn't set it back.
+//! Tests that log time never runs faster than real time, so that nothing expires early, and that a
+//! restart of an idle cluster doesn't set it back.
 
 use std::time::Duration;
 

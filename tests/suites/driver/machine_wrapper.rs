@@ -1,6 +1,5 @@
-//! Tests the layer that wraps a custom state machine: sessions, snapshots, and bookmarks (the
-//! node's state that an on-disk state machine stores). Also defines a state machine for other
-//! tests.
+//! Tests the layer that wraps a custom state machine: sessions, snapshots, and bookmarks. Also
+//! defines a state machine for other tests.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

@@ -1,6 +1,5 @@
-//! Tests of whole clusters without sockets, threads or clocks. The drivers (the I/O-free part of
-//! each node) exchange real frames and write to in-memory disks, one millisecond at a time. The
-//! harness is in cluster.rs.
+//! Tests of whole clusters without sockets, threads or clocks. The drivers exchange real frames and
+//! write to in-memory disks, one millisecond at a time. The harness is in cluster.rs.
 
 #![allow(clippy::unwrap_used, reason = "this is test code")]
 

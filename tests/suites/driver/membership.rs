@@ -1,8 +1,5 @@
 //! Tests membership changes, both those requested by operators and those that the leader makes when
 //! nodes connect.
-//!
-//! A member is a node id plus an incarnation, which identifies the node's data directory. The
-//! feature level is the cluster-wide version that determines which commands may be logged.
 
 use raft_model::{Boot, Configuration, Incarnation, Index, Member, MemberInfo, MemberRole};
 use raft_server::driver::DriverInput;

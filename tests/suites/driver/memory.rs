@@ -50,8 +50,8 @@ fn delete(cluster: &mut Cluster, leader: u16, key: &str) {
     assert_eq!(cluster.wait_for_outcome(delete), "done");
 }
 
-/// Runs `action` if `condition` holds, in a nested transaction like those that the proxy
-/// `raft-gate` sends. Returns the outcome.
+/// Runs `action` if `condition` holds, in a nested transaction like those that the gate sends.
+/// Returns the outcome.
 fn write_if(
     cluster: &mut Cluster,
     leader: u16,

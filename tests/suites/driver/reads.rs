@@ -8,7 +8,7 @@ use super::cluster::{Cluster, ClusterSpec, id};
 
 const LINEARIZABLE: Consistency = Consistency::Linearizable;
 
-/// Reads at a node, and returns the log time (the cluster's clock) of the response.
+/// Reads at a node, and returns the log time of the response.
 fn read_log_time(cluster: &mut Cluster, node_id: u16) -> LogTime {
     let get = cluster.send_get(node_id, "k", LINEARIZABLE);
     match cluster.wait_for_reply(get) {

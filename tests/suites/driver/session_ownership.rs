@@ -137,7 +137,7 @@ fn restarted_leader_enforces_session_ownership() {
     );
 }
 
-/// The sessions of a gate (the proxy for Redis and etcd clients) are recognized by their names.
+/// The sessions of a gate are recognized by their names.
 #[test]
 fn only_gate_sessions_are_shared_between_users() {
     let (mut cluster, leader) = start_cluster();

@@ -29,8 +29,7 @@ pub(crate) struct Counter {
     pub(crate) value: u64,
     bookmark: BTreeMap<Vec<u8>, Vec<u8>>,
     pub(crate) calls: CallLog,
-    /// A deliberate bug: each command reaches the file before its bookmark (the node's record of
-    /// what has been applied).
+    /// A deliberate bug: each command reaches the file before its bookmark.
     pub(crate) saves_early: bool,
     /// The amount that each command adds.
     pub(crate) step: u64,

@@ -1,5 +1,4 @@
-//! Tests that an on-disk state machine resumes from its bookmark (the node's record of what has
-//! been applied), and that its bugs are detected.
+//! Tests that an on-disk state machine resumes from its bookmark, and that its bugs are detected.
 //!
 //! Errors carry the node's exit code: 65 for corrupt data, 70 for a diverged state, 75 for a
 //! directory in use, and 78 for a configuration error.
@@ -106,7 +105,6 @@ fn diverged_node_rebuilds_its_machine() {
     assert_eq!(read_counter(&hosts, 3), 1);
 }
 
-/// An outline is a summary of a finished log segment, which startup reads instead of the segment.
 #[test]
 fn startup_reads_neither_snapshot_nor_outlined_segments() {
     let hosts = TestHosts::new(1);

@@ -93,7 +93,7 @@ struct FuzzCluster {
     cut_links: BTreeSet<(Member, Member)>,
     checker: InvariantChecker,
     next_token: u64,
-    /// The last incarnation (data directory id) that was given to a node with an empty disk.
+    /// The last incarnation that was given to a node with an empty disk.
     last_incarnation: u128,
 }
 

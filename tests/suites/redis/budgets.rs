@@ -1,5 +1,5 @@
-//! Tests of the work and memory budgets of a call (a command, transaction or script). A short call
-//! that would cause too much work is rejected, or returns a partial result.
+//! Tests of the work and memory budgets of a call. A short call that would cause too much work is
+//! rejected, or returns a partial result.
 
 use raft_commands::redis::{
     Batch, BatchRequest, Call, CallOutcome, Database, LocalExecutor, MEMORY_FULL, Reply,

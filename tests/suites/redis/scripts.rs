@@ -196,7 +196,6 @@ fn batch_returns_first_script_log_lines_on_request() {
     assert_eq!(log_lines(store.read(&with_log)), expected);
 }
 
-/// The executor is the thread that runs commands outside the event loop.
 #[test]
 fn compiling_runs_nothing_and_needs_the_executor() {
     let mut store = store_with_lua();

@@ -279,7 +279,7 @@ fn entry_is_claimed_once_idle_long_enough() {
         run_and_format(&mut store, "XINFO CONSUMERS s g"),
         "[[name:c pending:0 idle:1007 inactive:1007] [name:d pending:1 idle:7 inactive:7]]"
     );
-    // Simulate a gate (the Redis proxy, which supplies the wall clock time) whose clock is behind.
+    // Simulate a gate whose wall clock is behind.
     store.wall_clock_ms -= 500;
     assert_eq!(run_and_format(&mut store, "XPENDING s g - + 9"), "[[1-0 d 0 2]]");
 }

@@ -1,5 +1,5 @@
-//! Checks the Redis version that the gate (the Redis proxy) announces, since clients use it to
-//! decide which commands to send.
+//! Checks the Redis version that the gate announces, since clients use it to decide which commands
+//! to send.
 
 use raft_commands::redis::table::{REDIS_VERSION, REDIS_VERSION_NUMBER, find_command};
 

@@ -1,5 +1,5 @@
-//! Audit events for denied requests and failed logins. The gate (this proxy) logs them and reports
-//! them to a node, because the nodes see only the gate's address, and never see a failed login.
+//! Audit events for denied requests and failed logins. The gate logs them and reports them to a
+//! node, because the nodes see only the gate's address, and never see a failed login.
 //!
 //! [`record_denial`] logs an audit record immediately. During a flood, the throttle only counts
 //! further records. The thread in `cluster/prober.rs` periodically calls [`log_summary_if_due`] to

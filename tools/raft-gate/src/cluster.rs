@@ -1,5 +1,5 @@
 //! The gate's view of the cluster as a whole. All threads share one [`ClusterInfo`]. It includes
-//! the *feature level*, a cluster-wide version that determines which requests the nodes support.
+//! the feature level.
 //!
 //! - [`prober`] keeps this view and the [`health`] up to date. It also warns about data loss
 //!   ([`data_loss`]) and about anonymous clients with admin permissions ([`anonymous_admin`]).

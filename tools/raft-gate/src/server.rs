@@ -5,8 +5,7 @@
 //! The loop calls the operating system only through [`Io`], so the simulator runs it too. Its
 //! caller, such as [`process`], waits for events, reports them, and then runs an iteration.
 //!
-//! An *upstream* connection carries batches of commands to the cluster. A *link* registers blocked
-//! and subscribed clients with the leader. A client's *slot* is its index in the client table.
+//! A client's *slot* is its index in the client table.
 
 mod accept;
 mod drain;

@@ -1,5 +1,5 @@
-//! Tests the model checker on small scopes (bounded state spaces), and checks that it reports the
-//! shortest counterexample for a violation.
+//! Tests the model checker on small scopes, and checks that it reports the shortest counterexample
+//! for a violation.
 
 #![allow(clippy::unwrap_used, reason = "a test that can't go on fails")]
 

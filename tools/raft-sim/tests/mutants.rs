@@ -1,6 +1,5 @@
-//! Tests the mutants and their harness. A mutant is a patch that injects a bug. It is *killed* if a
-//! seed of the simulator or a scope of the model checker detects the bug, and otherwise *survives*.
-//! Each patch must still apply, describe its bug, and be evaluated correctly.
+//! Tests the mutants and their harness. Each patch must still apply, describe its bug, and be
+//! evaluated correctly.
 
 #![allow(clippy::unwrap_used, reason = "a test that can't go on fails")]
 

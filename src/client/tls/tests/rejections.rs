@@ -181,7 +181,7 @@ fn self_signed_certificate_fails_to_load() {
 #[test]
 fn node_rejects_tls_1_2() {
     let [_, node] = two_node_credentials(&TestCa::new("CA"));
-    // A `ClientHello` that offers only TLS 1.2, which the `raft-gate` proxy would accept.
+    // A `ClientHello` that offers only TLS 1.2, which `raft-gate` would accept.
     let hello = [
         &[0x16, 3, 1, 0, 55, 1, 0, 0, 51][..], // the headers of the record and of the message
         &[3, 3],                               // TLS 1.2

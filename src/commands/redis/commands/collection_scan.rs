@@ -116,8 +116,8 @@ impl<'a> CollectionScan<'a> {
         Ok(Reply::Array(vec![Reply::bulk(next_cursor.to_string()), Reply::Array(items)]))
     }
 
-    /// Returns the rank (position in the map) of the first field whose hash is at least the cursor,
-    /// or `None` if the cursor exceeds every possible hash.
+    /// Returns the rank of the first field whose hash is at least the cursor, or `None` if the
+    /// cursor exceeds every possible hash.
     fn start_rank(&self, prefix: &[u8]) -> Option<usize> {
         let cursor = self.cursor.to_be_bytes();
         let (high_bytes, hash) = cursor.split_at(cursor.len() - NAME_HASH_BYTES);

@@ -1,9 +1,8 @@
 //! The commands that list, count or delete the keys of a database, and the internal commands that
-//! only gates (`raft-gate` proxies) send.
+//! only gates send.
 //!
 //! All databases share one ordered store. A store *key* is the database prefix followed by the
-//! *name* that clients use, and a [`KeySpan`] is a range of such keys. A key is *live* if it has
-//! not expired.
+//! *name* that clients use, and a [`KeySpan`] is a range of such keys.
 
 use bytes::Bytes;
 use raft_state::kv::{AccessRight, TypedValue};

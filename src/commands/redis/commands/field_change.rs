@@ -1,9 +1,9 @@
 //! Translates changes to a collection's stored fields back into Redis commands, for displaying log
 //! entries.
 //!
-//! The log stores *effects* (primitive writes) rather than commands, so an `HINCRBY` appears as the
-//! equivalent `HSET`. Every collection type is stored as an ordered map, whose keys are called
-//! *fields*. A field encodes, for example, a member's name or a list element's position.
+//! The log stores effects rather than commands, so an `HINCRBY` appears as the equivalent `HSET`.
+//! Every collection type is stored as an ordered map, whose keys are called *fields*. A field
+//! encodes, for example, a member's name or a list element's position.
 
 use bytes::Bytes;
 use raft_state::kv::{Effect, MapKind};

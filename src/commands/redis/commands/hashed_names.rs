@@ -8,8 +8,7 @@
 //! ```
 //!
 //! Fields are therefore ordered by the name's hash, which can serve as a scan cursor. Such a cursor
-//! is stateless, so it works in scripts and through any gate (proxy). The *rank* of a field is its
-//! position in this order.
+//! is stateless, so it works in scripts and through any gate.
 
 use raft_model::Hash128;
 use raft_state::kv::{Map, MapKind};
@@ -30,8 +29,7 @@ pub(super) const NO_PREFIX: &[u8] = b"";
 /// come to rely on it.
 pub(super) const MAX_SMALL_COLLECTION_LEN: usize = 128;
 
-/// The cost of a field lookup, excluding the byte comparisons, in *steps*, the unit of a command's
-/// work budget.
+/// The cost of a field lookup, excluding the byte comparisons, in steps.
 const LOOKUP_STEPS: usize = 3;
 
 /// Encodes `name` as the field that stores it.

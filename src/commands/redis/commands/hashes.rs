@@ -2,7 +2,7 @@
 //!
 //! What Redis calls a hash field is a *name* here. It is stored in a *field* of the key's [`Map`],
 //! whose bytes are a short hash of the name followed by the name; see
-//! [`hashed_names`](super::hashed_names). A *rank* is a field's position in the map.
+//! [`hashed_names`](super::hashed_names).
 
 use raft_state::kv::MapKind::Hash;
 use raft_state::kv::{AccessRight, Map};

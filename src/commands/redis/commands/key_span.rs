@@ -2,8 +2,7 @@
 //! commands.
 //!
 //! All databases share one ordered store. A store *key* is the [database prefix](Database::prefix)
-//! followed by the *name* that clients use. The *rank* of a key is the number of keys before it in
-//! the store.
+//! followed by the *name* that clients use.
 //!
 //! An expired key may stay in the store, *hidden*, until a later log entry deletes it. Commands see
 //! only *live* (unexpired) keys.

@@ -51,8 +51,7 @@ impl CollectionEnd {
         }
     }
 
-    /// Returns the ranks (positions) of up to `count` elements at this end of a collection of `len`
-    /// elements.
+    /// Returns the ranks of up to `count` elements at this end of a collection of `len` elements.
     pub(super) fn ranks(self, count: usize, len: usize) -> Range<usize> {
         match self {
             CollectionEnd::Front => 0..count.min(len),

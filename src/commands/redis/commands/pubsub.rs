@@ -1,5 +1,5 @@
-//! `PUBLISH` and `PUBSUB`. The gates (`raft-gate` proxies) handle the subscribe commands
-//! themselves, and report their subscriber counts to the leader.
+//! `PUBLISH` and `PUBSUB`. The gates handle the subscribe commands themselves, and report their
+//! subscriber counts to the leader.
 
 use raft_state::kv::AccessRight;
 

@@ -1,7 +1,7 @@
 //! `EVALSHA`, and the interface to the interpreter that runs its scripts.
 //!
-//! Nodes don't store scripts. The gate (the `raft-gate` proxy) does, and sends a script's source
-//! with each batch of commands that calls it.
+//! Nodes don't store scripts. The gate does, and sends a script's source with each batch of
+//! commands that calls it.
 //!
 //! `EVALSHA` finds the source by its digest, reads the flags in its header (the optional `#!lua`
 //! line), and passes it to [`ScriptEngine::run`]. Each `redis.call` in the script calls back into
@@ -103,8 +103,7 @@ pub trait ScriptEngine: Send {
         false
     }
 
-    /// Marks the start of a *call*, a client's command or transaction. All of its scripts share one
-    /// time limit.
+    /// Marks the start of a call. All of its scripts share one time limit.
     fn start_call(&mut self) {}
 
     /// Runs a script. An error raised by the script is returned as its reply. `execute` runs the

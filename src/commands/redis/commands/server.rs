@@ -51,7 +51,7 @@ fn select(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
 
 /// `TIME`
 ///
-/// Replies with the wall-clock time of the gate (the Redis proxy) that sent the command.
+/// Replies with the wall-clock time of the gate that sent the command.
 #[expect(clippy::unnecessary_wraps, reason = "all handlers share one signature")]
 fn time(keyspace: &mut Keyspace<'_>, _: &mut Args<'_>) -> Result {
     let unix_milliseconds = keyspace.batch.wall_clock_ms;

@@ -1,6 +1,5 @@
 //! Builds the [`BatchReport`] of a batch while its calls run: keyspace hits and misses, slow calls,
-//! and the keys read by calls with client tracking. A *call* is one client's command or
-//! transaction.
+//! and the keys read by calls with client tracking.
 
 use std::cell::Cell;
 use std::time::Duration;

@@ -1,5 +1,4 @@
-//! Charges work and reply bytes to the [`Budget`] of a batch of commands. Work is measured in
-//! *steps*: one step is roughly the cost of visiting one element.
+//! Charges work and reply bytes to the [`Budget`] of a batch of commands.
 
 use bytes::Bytes;
 

@@ -5,9 +5,9 @@
 //!
 //! - *Reservations* by commands, for their replies and their temporary element lists. When a
 //!   command ends, only its reply stays reserved.
-//! - The memory that *writes* use until their log entry is applied: their effects (primitive
-//!   writes), and copies of the store pages and map leaves that they modify, since the batch runs
-//!   on a copy-on-write clone of the store.
+//! - The memory that *writes* use until their log entry is applied: their effects, and copies of
+//!   the store pages and map leaves that they modify, since the batch runs on a copy-on-write clone
+//!   of the store.
 //!
 //! Removals and their notifications are exempt, because a full node must still be able to delete
 //! data. They are bounded by the limits of a log entry instead.
@@ -53,7 +53,7 @@ pub(in crate::redis) struct MemoryBudget {
     pub(in crate::redis) limit: usize,
     /// The bytes reserved by commands. This is a `Cell`, because reads reserve through `&self`.
     pub(in crate::redis) reserved: Cell<usize>,
-    /// Restored when a *call* (a client's command or transaction) is rolled back.
+    /// Restored when a call is rolled back.
     pub(in crate::redis) writes: WriteMemoryUsage,
 }
 

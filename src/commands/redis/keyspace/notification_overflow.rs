@@ -1,6 +1,5 @@
-//! Drops the keyspace notifications of a call (a client's command or transaction) that overflows
-//! its log entry, so that enabling notifications doesn't reduce the number of keys that a call can
-//! delete.
+//! Drops the keyspace notifications of a call that overflows its log entry, so that enabling
+//! notifications doesn't reduce the number of keys that a call can delete.
 //!
 //! Notifications repeat the key name, so they fill a log entry faster than the deletions do. On
 //! overflow, the call drops all its notifications, and ends with a marker that describes what was
@@ -36,7 +35,7 @@ impl NotificationOverflow {
         NotificationOverflow { can_omit, ..NotificationOverflow::default() }
     }
 
-    /// Counts an effect (a primitive write), and returns whether to include it in the log entry.
+    /// Counts an effect, and returns whether to include it in the log entry.
     pub(super) fn admit_effect(&mut self, key: &[u8], effect: Effect<'_>) -> bool {
         self.deletion_count += usize::from(matches!(effect, Effect::Delete));
         let is_notification = is_notification(key, effect);

@@ -1,6 +1,5 @@
 //! Publishes [keyspace notifications](crate::redis::notifications) for commands. As with `PUBLISH`,
-//! each message is an *effect* (a primitive write in the log entry), so it is committed or rolled
-//! back together with its command.
+//! each message is an effect, so it is committed or rolled back together with its command.
 
 use std::mem;
 

@@ -5,10 +5,9 @@
 //! entry's limits only when the call ends. If there are too many at that point, adjacent removals
 //! are merged into ranges.
 //!
-//! A *call* is a client's command, script or transaction, and a *removal* is an effect (a primitive
-//! write) that removes fields from a map. The *log* here is the list of effects that becomes the
-//! entry. The work of applying them is measured in *changes*, about one per small effect. For a
-//! script that pops 200,000 elements:
+//! A *removal* is an effect that removes fields from a map. The *log* here is the list of effects
+//! that becomes the entry. The work of applying them is measured in *changes*, about one per small
+//! effect. For a script that pops 200,000 elements:
 //!
 //! 1. Each pop logs a removal, which [`RemovalCounter`] counts.
 //! 2. When the call ends, `charge_removals` finds that they exceed the entry's change limit.

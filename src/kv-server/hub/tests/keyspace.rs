@@ -1,5 +1,4 @@
-//! Tests of Redis keyspace notifications, and of key tracking for client-side caching. The parent
-//! module defines the fixtures and the terms *gate* and *link*.
+//! Tests of Redis keyspace notifications, and of key tracking for client-side caching.
 
 use raft_commands::redis::link::FLUSH_CHANNEL;
 use raft_commands::redis::notifications::{OMISSION_CHANNEL, OmittedEvents, SETTING_KEY};

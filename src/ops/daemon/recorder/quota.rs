@@ -11,8 +11,8 @@ use raft_wire::released_text::is_inbound_rejection;
 pub(super) enum QuotaClass {
     /// Rejections of directly connected clients.
     DirectRejections,
-    /// Rejections with a `via` field: a gate (the Redis/etcd proxy) or admin acted on behalf of the
-    /// user, or reported the rejection. Any client can send such a report.
+    /// Rejections with a `via` field: a gate or admin acted on behalf of the user, or reported the
+    /// rejection. Any client can send such a report.
     ReportedRejections,
     /// Reads and watches of all keys.
     BulkReads,
@@ -41,8 +41,8 @@ impl QuotaClass {
             LogEvent::AllKeysRead | LogEvent::AllKeysWatched => return Some(QuotaClass::BulkReads),
             LogEvent::SnapshotRead | LogEvent::LogRead => return Some(QuotaClass::Downloads),
             LogEvent::RequestDenied | LogEvent::LoginFailed => {}
-            // A rejected connection is only recorded if its hello (handshake message) names a node.
-            // TLS failures aren't recorded.
+            // A rejected connection is only recorded if its hello names a node. TLS failures aren't
+            // recorded.
             LogEvent::ConnectionDropped if is_inbound_rejection(reason) => {}
             _ => return None,
         }

@@ -1,8 +1,8 @@
 //! A bounded model check of competing bootstraps: it explores every interleaving of events for
 //! three nodes, two of which have each bootstrapped a cluster.
 //!
-//! Each cluster has its own *bootstrap entry*, the first entry of its log, which its nodes *offer*
-//! to their peers. A node that is offered a higher-ranked bootstrap entry adopts it.
+//! Each cluster has its own bootstrap entry, which its nodes *offer* to their peers. A node that is
+//! offered a higher-ranked bootstrap entry adopts it.
 //!
 //! The rule under test, `BootstrapCandidate::yields_to`, runs inside a small model of the protocol.
 //! Votes, entries and offers may be delayed, duplicated or lost, and nodes may crash. Elections

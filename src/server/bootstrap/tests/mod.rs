@@ -1,5 +1,5 @@
 //! Tests which node bootstraps, which node waits to be added, and which of two competing bootstrap
-//! entries yields. The parent module defines *founder*, *vacancy* and *undecided*.
+//! entries yields.
 
 mod interleavings;
 

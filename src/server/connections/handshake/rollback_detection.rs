@@ -1,7 +1,6 @@
-//! Detects peers whose data directory was rolled back or cloned, by comparing each hello (handshake
-//! message) with the peer's latest known start (`starts`) and acknowledged progress
-//! (`peer_progress`). The *boot* count is the number of starts on a data directory, and a *start
-//! number* identifies one process. See docs/internals/rollback-protocol.md.
+//! Detects peers whose data directory was rolled back or cloned, by comparing each hello with the
+//! peer's latest known start (`starts`) and acknowledged progress (`peer_progress`). See
+//! docs/internals/rollback-protocol.md.
 //!
 //! A hello that is behind the known progress may only have been delayed, so it is rejected as
 //! `outdated`. The peer then compares the progress with its current log, and retries. Releases up

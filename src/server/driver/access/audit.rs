@@ -38,8 +38,8 @@ impl RejectionCounts {
 pub(super) struct AuditState {
     /// Rate-limits events about this node's own rejections.
     local_throttle: AuditThrottle,
-    /// Rate-limits the rejections that gates (the Redis and etcd proxies) report. It is separate so
-    /// that they can't crowd out the node's own.
+    /// Rate-limits the rejections that gates report. It is separate so that they can't crowd out
+    /// the node's own.
     gate_throttle: AuditThrottle,
     /// Changes that were submitted to the consensus core, which hasn't appended or rejected them
     /// yet.

@@ -120,11 +120,10 @@ fn authorize_query(
             AdminRequest::Archive { .. } | AdminRequest::ArchiverReport(_) => {
                 requester.require_privilege(Privilege::Backup, "report a backup")
             }
-            // A gate (the Redis and etcd proxy) whose clients must log in needn't be a user itself.
-            // The audit events name the reporter.
+            // A gate whose clients must log in needn't be a user itself. The audit events name the
+            // reporter.
             AdminRequest::CheckPermission(_) | AdminRequest::AuditReport(_) => Ok(()),
-            // Each user has separate rosters (lists of gates), so an announcement affects no other
-            // user.
+            // Each user has separate rosters, so an announcement affects no other user.
             AdminRequest::AnnounceGate(_) => Ok(()),
             _ => requester.require_admin("make this admin request"),
         };

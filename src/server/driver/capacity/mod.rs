@@ -4,8 +4,8 @@
 //! deletions, locks, reads and snapshots. This component measures the driver's other components and
 //! sets their limits. A full node also defragments its memory, or transfers leadership.
 //!
-//! The *executor* is the thread on which the leader runs Redis and etcd commands before it logs
-//! their effects. It checks its writes itself, against a `JobBudget`.
+//! The leader runs Redis and etcd commands on the executor before it logs their effects. The
+//! executor checks its writes itself, against a `JobBudget`.
 
 mod memory;
 mod reply_memory;

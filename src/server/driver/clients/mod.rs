@@ -349,9 +349,9 @@ impl Clients {
         self.reply(client, |out| error.encode(request_id, out));
     }
 
-    /// Closes a stream (a watch, or the long-lived request of a `raft-gate` proxy) with an error.
-    /// Unlike [`Clients::reject`], this doesn't count the request as complete, since that happened
-    /// when the stream was opened. A denial is recorded in the same way.
+    /// Closes a stream (a watch, or a gate's link) with an error. Unlike [`Clients::reject`], this
+    /// doesn't count the request as complete, since that happened when the stream was opened. A
+    /// denial is recorded in the same way.
     pub fn close_stream(&mut self, client: ClientId, request_id: u64, error: &RequestError) {
         self.record_if_denial(client, error);
         self.send_stream_reply(client, |out| error.encode(request_id, out));
@@ -459,8 +459,7 @@ impl Clients {
         self.by_id.get(&client).map_or(0, |state| state.unsent_bytes)
     }
 
-    /// Passes all queued replies to the shell (the node's I/O layer). Returns whether there
-    /// were any.
+    /// Passes all queued replies to the shell. Returns whether there were any.
     pub(crate) fn flush(&mut self, outbox: &mut Outbox) -> bool {
         let mut had_replies = false;
         while let Some((client, replies)) = self.take_replies() {

@@ -32,7 +32,7 @@ pub enum RequestError {
     MalformedPoll,
     #[error("the query isn't a scan")]
     NotAScan,
-    /// A gate (the Redis and etcd proxy) misused its *link*, its long-lived request to the leader.
+    /// A gate misused its link.
     #[error("a link is opened once, and then takes one update at a time")]
     LinkOutOfOrder,
     /// The request is for a different state machine. Both fields are state machine descriptions.
@@ -110,7 +110,6 @@ pub enum RequestError {
          again in a moment"
     )]
     NotCommittedYet,
-    /// A *vacancy* is a member slot for a node that was absent at bootstrap.
     #[error("the configuration has no vacancy for this node")]
     NoVacancy,
     #[error("{0}")]

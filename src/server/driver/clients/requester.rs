@@ -227,7 +227,7 @@ impl Requester {
 
     /// Checks access to a session without an owner. Such a session is protected only by its name,
     /// which appears in snapshots, so the `backup` privilege alone must not grant access. Other
-    /// read-only users need such sessions to run scripts through the `raft-gate` proxy.
+    /// read-only users need such sessions to run scripts through the gate.
     pub(crate) fn check_unowned_session(
         &self,
         name: &[u8],

@@ -20,9 +20,8 @@ pub enum NodeEvent {
     SlowCommit(Duration),
     /// An overload has begun, goes on, or has ended.
     Overload(Overload),
-    /// Writes were delayed because the executor (the thread that runs Redis and etcd commands) was
-    /// busy. `script` is the digest of the Lua script responsible, with the duration of its longest
-    /// run.
+    /// Writes were delayed because the executor was busy. `script` is the digest of the Lua script
+    /// responsible, with the duration of its longest run.
     SlowExecution { busy_for: Duration, script: Option<(String, Duration)> },
     /// A custom state machine was busy for a long time, most recently in `method`.
     SlowStateMachine { machine: &'static str, busy_for: Duration, method: &'static str },
@@ -33,7 +32,7 @@ pub enum NodeEvent {
     ReadFailed(String),
     /// The disk has no space for a spare (preallocated) log segment.
     NoSpaceForSpare(String),
-    /// This node or a gate (the Redis and etcd proxy) rejected a client.
+    /// This node or a gate rejected a client.
     ClientRejected(AuditRecord),
     /// The leader appended a client's user, role or membership change at this index.
     AdminChange(Index, AuditedChange),
@@ -48,8 +47,7 @@ pub enum NodeEvent {
     Replaying { applied: u64, entries: u64 },
     /// The state machine has applied the `entries` that were in the log at startup.
     ReplayFinished { entries: u64 },
-    /// The members have different states at a checkpoint (an entry at which they compare state
-    /// hashes), and no state has a majority.
+    /// The members have different states at a checkpoint, and no state has a majority.
     StateDisputed(CheckpointReport),
     /// This node took a snapshot. `elapsed` is the time from its checkpoint until it was durable.
     SnapshotSaved { id: SnapshotId, elapsed: Duration },

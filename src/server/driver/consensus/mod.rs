@@ -1,5 +1,5 @@
-//! [`RaftHandle`] wraps [`Raft`], the consensus state machine ("the core"), together with the time
-//! of the current event loop iteration and the outputs for the shell, the layer that performs I/O.
+//! [`RaftHandle`] wraps [`Raft`] together with the time of the current event loop iteration and the
+//! outputs for the shell.
 //!
 //! This module keeps effects in order: the shell receives outputs in the order in which they were
 //! produced, and the core accepts or rejects each proposal exactly once. Every other driver
@@ -41,7 +41,7 @@ pub(crate) use self::tokens::{INTERNAL_REQUEST_ID, PREFERRED_TRANSFER_ID, TokenK
 /// Properties of a node that are fixed while it runs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeMetadata {
-    /// The node's id and incarnation (the random id of its data directory).
+    /// The node's id and incarnation.
     pub local_member: Member,
     /// The node's label in raft.ini.
     pub label: String,
@@ -169,8 +169,8 @@ impl RaftHandle {
         &self.raft
     }
 
-    /// Only for the rollback protocol (the detection of stale copies of a data directory), which
-    /// the shell runs. Driver components use the methods below.
+    /// Only for the rollback protocol, which the shell runs. Driver components use the methods
+    /// below.
     pub(crate) const fn raft_mut(&mut self) -> &mut Raft {
         &mut self.raft
     }

@@ -48,7 +48,7 @@ impl Outbox {
         self.outputs.pop_front()
     }
 
-    /// The number of admin requests that are waiting for the shell (the node's I/O layer).
+    /// The number of admin requests that are waiting for the shell.
     pub(crate) fn admin_request_count(&self) -> usize {
         let is_admin_request =
             |output: &&DriverOutput| matches!(output, DriverOutput::AdminRequest { .. });

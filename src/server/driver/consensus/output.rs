@@ -1,4 +1,4 @@
-//! The driver's outputs: actions for the shell, the layer that owns sockets, clocks and threads.
+//! The driver's outputs: actions for the shell.
 
 use std::time::Duration;
 

@@ -14,7 +14,7 @@ use super::output::DriverOutput;
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
     connected: BTreeMap<Member, ConnectedPeer>,
-    /// Whether frames were queued that the shell (the node's I/O layer) may not have written yet.
+    /// Whether frames were queued that the shell may not have written yet.
     needs_flush: bool,
     /// The last heartbeat round whose match indexes were passed on to the shell.
     last_reported_round: Option<(Term, Round)>,

@@ -49,8 +49,8 @@ pub(crate) struct Proposal {
     /// `None` for a proposal by the node itself.
     pub(crate) waiter: Option<Waiter>,
     pub(crate) payload: Bytes,
-    /// The log time (the replicated clock) at which the executor ran the write, if it did. The
-    /// entry must have the same log time, so that the same keys expire.
+    /// The log time at which the executor ran the write, if it did. The entry must have the same
+    /// log time, so that the same keys expire.
     pub(crate) executed_at: Option<LogTime>,
 }
 

@@ -25,8 +25,7 @@ pub(super) enum ShutdownState {
     /// The node has hit a fatal error. A leader first transfers leadership and waits until its
     /// successor is elected, since the successor may need its vote.
     Failing { error: FatalError, deadline: Time },
-    /// The shell (the node's I/O layer) has been notified of the completed shutdown or the fatal
-    /// error.
+    /// The shell has been notified of the completed shutdown or the fatal error.
     Stopped,
 }
 

@@ -1,7 +1,7 @@
 //! Schedules the [jobs](super::machine_jobs) of a custom state machine, and handles their results.
 //!
 //! The event loop never calls a custom (application-defined) state machine, so a slow one can't
-//! delay heartbeats. Instead, `JobScheduler` runs one *job* at a time on the executor thread, and
+//! delay heartbeats. Instead, `JobScheduler` runs one job at a time on the executor thread, and
 //! queues queries in `reads` meanwhile. The event loop sees only the sessions, users and settings
 //! as of the last job.
 

@@ -3,7 +3,7 @@
 //! commands and queries alternate and replies aren't delayed for long.
 //!
 //! Here, to *commit* means to end the state machine's open batch of changes; Raft has already
-//! committed the entries. A *checkpoint* is an entry at which a snapshot may be taken.
+//! committed the entries.
 
 use std::sync::Arc;
 use std::time::Duration;

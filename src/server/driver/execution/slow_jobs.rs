@@ -1,5 +1,5 @@
-//! Detects when the executor (the thread that runs requests such as Redis commands and Lua scripts)
-//! delays writes, either with one long job or with a series of shorter ones.
+//! Detects when the executor delays writes, either with one long job or with a series of shorter
+//! ones.
 
 use std::time::Duration;
 
@@ -71,8 +71,7 @@ impl SlowJobDetector {
         let script = script.filter(|(_, run_time)| *run_time >= elapsed / BLAMED_SCRIPT_DIVISOR);
         // If no write is waiting, the jobs did no harm and aren't reported.
         let longest_wait = now.since(oldest_write_at?);
-        // Behind a slow script, most writes wait in the `raft-gate` proxy, where the node doesn't
-        // see them.
+        // Behind a slow script, most writes wait in the gate, where the node doesn't see them.
         let has_delayed_writes = longest_wait >= REPORT_THRESHOLD || script.is_some();
         has_delayed_writes.then_some(NodeEvent::SlowExecution { busy_for, script })
     }

@@ -23,8 +23,8 @@ use crate::driver::consensus::{ClientId, Outbox, RaftHandle};
 use crate::driver::replica::Replica;
 use crate::driver::service::StreamingResponse;
 
-/// A gate (the Redis and etcd proxy) below this feature level reserves no memory for responses
-/// larger than `HUGE_RESPONSE_BYTES`.
+/// A gate below this feature level reserves no memory for responses larger than
+/// `HUGE_RESPONSE_BYTES`.
 const HUGE_RESPONSE_FEATURE_LEVEL: u32 = 10;
 const HUGE_RESPONSE_BYTES: usize = 256 << 20;
 

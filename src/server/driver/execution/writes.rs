@@ -1,5 +1,5 @@
-//! Write jobs: queues writes, runs them in batches (*jobs*) on the executor thread, and proposes
-//! the resulting entries. The parent module describes the life cycle of a write.
+//! Write jobs: queues writes, runs them in batches on the executor thread, and proposes the
+//! resulting entries. The parent module describes the life cycle of a write.
 //!
 //! A job runs on a clone of the applied state, with all later entries applied on top. Its own
 //! entries must directly follow those, so any write that arrives during a job waits,

@@ -1,5 +1,5 @@
-//! Monitors the continuous backup. The *archiver* (`raft-ctl backup follow`) reports its progress
-//! to every node, so a node can detect when the reports stop, and retain the entries that aren't
+//! Monitors the continuous backup. The archiver (`raft-ctl backup follow`) reports its progress to
+//! every node, so a node can detect when the reports stop, and retain the entries that aren't
 //! archived yet. Reports are kept only in memory, so a node assumes the worst until it receives the
 //! first one.
 

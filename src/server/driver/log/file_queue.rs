@@ -97,8 +97,7 @@ pub(crate) struct FileQueue {
     needs_space_check: bool,
     /// Whether a space check has begun a turn of the node's own work, without using that turn up.
     has_checked_space: bool,
-    /// Whether a finished segment may still need its outline, the summary that lets startup skip
-    /// reading it.
+    /// Whether a finished segment may still need its outline.
     needs_outline: bool,
     /// Values that are expensive to drop.
     garbage: VecDeque<Box<dyn Any + Send>>,

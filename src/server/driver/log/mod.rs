@@ -197,8 +197,8 @@ impl Log {
     /// Removes the segments up to `through`. Segments after `retain_after` are kept for lagging
     /// members, up to `max_bytes`.
     pub(crate) fn compact(&mut self, through: Index, retain_after: Index, max_bytes: u64) {
-        // The archiver (the continuous backup process) counts as a lagging member. Followers also
-        // keep the entries it needs, since they may soon become leader.
+        // The archiver counts as a lagging member. Followers also keep the entries it needs, since
+        // they may soon become leader.
         let retain_after =
             self.archive.retain_after().map_or(retain_after, |last| retain_after.min(last));
         self.files.compact(CompactionRequest { through, retain_after, max_bytes });

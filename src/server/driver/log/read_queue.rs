@@ -24,7 +24,7 @@ pub(crate) enum ReadRequester {
     Peer { peer: Member, ticket: u64 },
     /// A client that is downloading a snapshot.
     Client { client: ClientId, request_id: u64 },
-    /// An archiver (the continuous backup process), or a node that is repairing its log.
+    /// An archiver, or a node that is repairing its log.
     LogFetch(LogFetch),
 }
 

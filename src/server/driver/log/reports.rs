@@ -33,8 +33,8 @@ pub(crate) enum FileResult {
 
 impl Log {
     /// Notifies the Raft core of the writes that are now durable. `needs_outlines` is set for an
-    /// on-disk state machine, which resumes from the outlines (summaries) of finished segments
-    /// instead of reading them.
+    /// on-disk state machine, which resumes from the outlines of finished segments instead of
+    /// reading them.
     pub(crate) fn on_write_done(
         &mut self,
         consensus: &mut RaftHandle,

@@ -1,6 +1,5 @@
-//! Records in the log the offset between the leader's wall clock and log time (the timestamp in
-//! each entry), so that readers of the log can compute each entry's wall-clock time. Nothing in the
-//! node depends on these records.
+//! Records in the log the offset between the leader's wall clock and log time, so that readers of
+//! the log can compute each entry's wall-clock time. Nothing in the node depends on these records.
 //!
 //! The offset changes only when the leader changes, log time stops, or the wall clock is set. So
 //! recording it usually costs one entry per term.

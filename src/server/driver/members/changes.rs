@@ -1,8 +1,5 @@
 //! Membership changes, both those that operators request and those that a leader makes to
 //! *reconcile* the configuration with the nodes that have connected.
-//!
-//! A member is a node id and an *incarnation*, the random id of its data directory. A *vacancy* is
-//! a member slot without an incarnation, for a node that was absent at bootstrap.
 
 use std::time::Duration;
 

@@ -1,5 +1,4 @@
-//! Raises the cluster's *feature level*, which determines the kinds of entries that its log may
-//! contain.
+//! Raises the cluster's feature level.
 //!
 //! Each version of the program supports the levels up to some number. The leader raises the
 //! cluster's level, with an entry, once all members support the new one. So a cluster can be

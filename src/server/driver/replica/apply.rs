@@ -1,9 +1,9 @@
 //! Applies committed entries to the state machine, a batch at a time.
 //!
 //! The driver gets entries from `next_batch`, calls `apply`, then `on_entry_applied` for each, and
-//! then `finish_batch` and `notify_applied`. Some entries need a *job* on the executor thread: all
-//! entries of a custom state machine, and *heavy* entries, which have too many effects for the
-//! event loop.
+//! then `finish_batch` and `notify_applied`. Some entries need a job on the executor thread: all
+//! entries of a custom state machine, and heavy entries, which have too many effects for the event
+//! loop.
 
 use raft_consensus::Input;
 use raft_model::{Batch, EntryRef, Index, IndexRange};

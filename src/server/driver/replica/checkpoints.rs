@@ -1,7 +1,7 @@
 //! Checkpoints: entries at which all members compare their state hashes, and may take a snapshot.
 //!
-//! Like any entry, a checkpoint also advances log time (the replicated clock), so the leader
-//! proposes one when a key or session has expired.
+//! Like any entry, a checkpoint also advances log time, so the leader proposes one when a key or
+//! session has expired.
 //!
 //! If the members report different hashes and no hash has a majority, the state is *disputed*.
 //! During a dispute, the node doesn't send snapshots from that checkpoint onwards, since its own

@@ -1,5 +1,5 @@
-//! Applies *heavy* entries on the executor thread. A heavy entry has a very large number of effects
-//! (individual changes to the store), as a long `RPUSH` does.
+//! Applies *heavy* entries on the executor thread. A heavy entry has a very large number of
+//! effects, as a long `RPUSH` does.
 //!
 //! All followers reach such an entry at the same time. If it blocked their event loops for longer
 //! than an election timeout, as it could on a busy host, the leader would lose its quorum and step

@@ -1,6 +1,6 @@
 //! Renews all etcd leases, which are stored as sessions, after a cluster restart, as etcd does. Log
-//! time (the replicated clock) doesn't advance during the outage, but clients back off, and may
-//! need longer than their remaining TTL to reconnect.
+//! time doesn't advance during the outage, but clients back off, and may need longer than their
+//! remaining TTL to reconnect.
 
 use raft_model::{EntryKind, Index, Time};
 use raft_state::machine::sessions::SessionDeadline;

@@ -61,7 +61,7 @@ pub(crate) struct Replica {
     writes: PendingWrites,
     reads: PendingReads,
     commit_latency: Histogram,
-    /// Schedules checkpoints, the entries at which members compare their state hashes.
+    /// Schedules checkpoints.
     checkpoints: CheckpointTracker,
     backlog: BacklogTracker,
     lease_renewal: LeaseRenewal,

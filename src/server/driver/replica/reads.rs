@@ -6,8 +6,7 @@
 //!
 //! If a read then encounters a key that has expired since the last entry, it is *deferred* until
 //! the next entry deletes or hides the key. A node can't hide the key without an entry: the next
-//! leader's log time (the clock that timestamps entries) may be slightly earlier, which would make
-//! the key visible again.
+//! leader's log time may be slightly earlier, which would make the key visible again.
 
 use std::collections::VecDeque;
 

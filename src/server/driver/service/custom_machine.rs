@@ -49,7 +49,7 @@ pub(super) struct MachineAdapter<M> {
     /// The content of the state machine's bookmark: the state at the last commit, or the default
     /// after a `clear`.
     committed: CommonState,
-    /// The state hash at the last checkpoint (an entry at which the nodes compare their hashes).
+    /// The state hash at the last checkpoint.
     last_checkpoint: Option<CheckpointReport>,
 }
 
@@ -130,8 +130,7 @@ impl<M: Machine> CustomMachineService for MachineAdapter<M> {
     }
 
     fn is_on_disk(&self) -> bool {
-        // The incarnation (the data directory's id) is set only if the state machine stores a
-        // bookmark.
+        // The incarnation is set only if the state machine stores a bookmark.
         self.shared().incarnation.get().is_some()
     }
 

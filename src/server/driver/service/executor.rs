@@ -1,5 +1,5 @@
 //! The interface between the driver and a state machine that *executes* requests, such as Redis
-//! commands, in *jobs* on another thread. The `execution` module describes when the driver uses it.
+//! commands, in jobs on another thread. The `execution` module describes when the driver uses it.
 
 use std::any::Any;
 use std::fmt::Debug;
@@ -15,7 +15,7 @@ use crate::driver::clients::{ClientIdentity, Denial, RequestError};
 use crate::driver::consensus::{Job, Stopwatch};
 
 /// A state machine that executes some requests. The leader runs such a write once, and only its
-/// *effects*, the primitive writes that it made, become a log entry.
+/// effects become a log entry.
 pub trait Executor {
     /// Whether this command or query must be executed.
     fn needs_execution(&self, request: &[u8]) -> bool;
@@ -54,7 +54,7 @@ pub trait Executor {
 /// A read that may be served from the current state.
 pub struct ExecutorRead {
     pub request: ExecutorRequest,
-    /// The log time (the cluster's replicated clock) against which key expiry is evaluated.
+    /// The log time against which key expiry is evaluated.
     pub log_time: LogTime,
     /// The time since this node's last contact with a leader, which the reply includes.
     pub staleness: Option<Duration>,

@@ -1,5 +1,5 @@
-//! Creates a node's state from an empty state machine, from a snapshot, or from the *bookmark* that
-//! an on-disk state machine stores to resume from.
+//! Creates a node's state from an empty state machine, from a snapshot, or from the bookmark of an
+//! on-disk state machine.
 
 use std::any::Any;
 use std::fmt;

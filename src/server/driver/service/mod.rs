@@ -1,5 +1,5 @@
-//! The interface between the driver (the node's request-handling layer) and a state machine. This
-//! module contains only traits and adapters, and no driver state.
+//! The interface between the driver and a state machine. This module contains only traits and
+//! adapters, and no driver state.
 //!
 //! The key-value store implements the whole interface in `kv_server`. [`custom_machine`] adapts a
 //! custom state machine to it.
@@ -50,8 +50,7 @@ pub trait MachineService: StreamService + Any + Send {
     fn as_custom(&self) -> Option<&dyn CustomMachineService> {
         None
     }
-    /// The last checkpoint (an entry at which members compare state hashes) of the state that a
-    /// node starts with. A snapshot ends with one.
+    /// The last checkpoint of the state that a node starts with. A snapshot ends with one.
     fn initial_checkpoint(&self) -> Option<CheckpointReport> {
         let index = self.common().applied().index;
         (index > Index::ZERO).then(|| CheckpointReport { index, hash: self.state_hash() })
@@ -69,8 +68,7 @@ pub trait MachineService: StreamService + Any + Send {
     /// Returns the content for a snapshot. `hash` is the current state hash, which may be slow to
     /// compute.
     fn snapshot_image(&self, hash: u128) -> SnapshotImage;
-    /// The earliest log time (the clock that the leader records in each entry) at which a key or
-    /// session expires.
+    /// The earliest log time at which a key or session expires.
     fn earliest_expiry(&self) -> Option<LogTime>;
     /// Whether anything expires, other than sessions that only detect retries.
     fn has_ttls(&self) -> bool;

@@ -66,8 +66,7 @@ pub trait StreamService {
     /// Resumes a client's streams after it has consumed some of its replies.
     fn resume_client(&mut self, _: ClientId, _: &Clients) {}
 
-    /// Records the announcement of a gate (the Redis and etcd proxy), and returns the gates in its
-    /// group.
+    /// Records the announcement of a gate, and returns the gates in its group.
     fn handle_gate_announcement(
         &mut self,
         context: &mut StreamContext<'_>,

@@ -44,7 +44,7 @@ pub(super) fn verify_job(header: SnapshotHeader, image: SnapshotImage) -> Job {
     })
 }
 
-/// Streams a snapshot image (a point-in-time view of the state) to the file thread.
+/// Streams a snapshot image to the file thread.
 #[derive(Debug)]
 pub(crate) struct SnapshotDump {
     image: Box<SnapshotImage>,

@@ -1,5 +1,4 @@
-//! Computes how much log fits on a volume alongside the snapshots. An *interval* is the log between
-//! two snapshots.
+//! Computes how much log fits on a volume alongside the snapshots.
 
 use raft_model::MAX_ENTRY_BYTES;
 
@@ -10,8 +9,7 @@ pub(crate) const SNAPSHOTS_ON_DISK: u64 = 3;
 const MIN_INTERVAL_BYTES: u64 = 2 << 20;
 
 /// Entries that aren't durable or committed yet may use `log space / UNPERSISTED_DIVISOR`, but
-/// always enough for the largest entry and a checkpoint (the entry that triggers a snapshot) after
-/// it.
+/// always enough for the largest entry and a checkpoint after it.
 const UNPERSISTED_DIVISOR: u64 = 8;
 const MIN_UNPERSISTED_BYTES: u64 = MAX_ENTRY_BYTES as u64 + (1 << 20);
 

@@ -50,8 +50,7 @@ impl SnapshotManager {
         clients.reject_all(waiters, &RequestError::DiskFullBeforeSnapshot);
     }
 
-    /// Rejects the clients that need another checkpoint (the entry that triggers a snapshot),
-    /// because this node is no longer the leader.
+    /// Rejects the clients that need another checkpoint, because this node is no longer the leader.
     pub(crate) fn reject_on_leadership_loss(
         &mut self,
         consensus: &RaftHandle,

@@ -1,6 +1,6 @@
 //! Decides when the next snapshot is due, and tracks the snapshot in progress, the retained
-//! snapshots, and the clients that are waiting for one. Snapshots are taken at *checkpoints*,
-//! special entries that the leader proposes.
+//! snapshots, and the clients that are waiting for one. Snapshots are taken at checkpoints, which
+//! the leader proposes.
 //!
 //! An *interval* is the log between two snapshots. It is *bounded* with `LogRatio = auto`, or if
 //! the volume is too small for the configured ratio. In that case log writes are also
@@ -74,8 +74,7 @@ pub(crate) struct SnapshotSchedule {
     appended_bytes: u64,
     /// The bytes left unused at the ends of segments in the current interval.
     unused_bytes: u64,
-    /// The state machine steps (units of apply work) in the current interval. A restart has to
-    /// repeat them.
+    /// The state machine steps in the current interval. A restart has to repeat them.
     apply_steps: u64,
     /// Whether the previous interval was stretched. It stays on disk until the next snapshot.
     was_stretched: bool,

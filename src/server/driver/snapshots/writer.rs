@@ -1,5 +1,5 @@
-//! Takes snapshots of this node's state. A snapshot starts at a *checkpoint*, an entry that the
-//! leader proposes, and is written from an *image*, a point-in-time view of the state.
+//! Takes snapshots of this node's state. A snapshot starts at a checkpoint, and is written from an
+//! *image*, a point-in-time view of the state.
 //!
 //! The file thread writes the snapshot in *steps*. Client writes meanwhile copy the pages that they
 //! share with the image, and a *pacer* balances them against the snapshot's progress.
@@ -111,8 +111,7 @@ impl SnapshotManager {
         is_log_active: bool,
     ) {
         // While clients are writing, the log thread gets most of the disk bandwidth, unless the log
-        // is growing too fast or an in-place load (which drops the state to load another snapshot)
-        // is waiting for this snapshot to finish.
+        // is growing too fast or an in-place load is waiting for this snapshot to finish.
         let mut is_throttled = is_log_active && self.in_place_load.is_none();
         if let Some(pacer) = &mut self.schedule.pacer {
             pacer.on_step(outbox.now());

@@ -254,7 +254,6 @@ fn write_driver_metrics(page: &mut String, metrics: &Metrics, labels: &Labels) {
     };
     write_metric(page, OVERLOADED, OverloadedResource::ALL.iter().map(overloaded));
     let at_node = &metrics.local_rejections;
-    // The gate is `raft-gate`, the Redis and etcd proxy.
     let at_gate = &metrics.gate_rejections;
     let changes = [metrics.permission_changes, metrics.membership_changes];
     for (metric, label, values, counts) in [

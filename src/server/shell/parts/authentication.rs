@@ -27,8 +27,8 @@ pub(crate) struct Authenticator<'a> {
 }
 
 impl Authenticator<'_> {
-    /// Verifies the identity claimed in a hello (handshake message). Whether the sender may act on
-    /// behalf of another user is decided per request.
+    /// Verifies the identity claimed in a hello. Whether the sender may act on behalf of another
+    /// user is decided per request.
     pub(crate) fn authenticate_inbound(
         &self,
         hello: &Hello,

@@ -1,5 +1,5 @@
 //! The state of the listening socket, and the limit on accepted connections that haven't sent their
-//! hello (the handshake message) yet.
+//! hello yet.
 
 use raft_model::Time;
 

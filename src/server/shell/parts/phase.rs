@@ -1,5 +1,5 @@
 //! The lifecycle phases of a node: waiting for a cluster, serving as a member, or replacing its
-//! bootstrap entry (the first log entry) with a competing one.
+//! bootstrap entry with a competing one.
 
 use raft_model::events::HealthCode;
 use raft_model::{
@@ -45,7 +45,7 @@ pub(crate) struct ServingState {
     pub(crate) epoch: Epoch,
     /// Identifies the cluster by the hash of its bootstrap entry.
     pub(crate) history: HistoryId,
-    /// Detects whether the data directory is an old copy. While it may be, the node is *in doubt*.
+    /// Detects whether the data directory is an old copy. While it may be, the node is in doubt.
     pub(crate) protection: RollbackProtection,
     /// Tracks the peers that want this node to exit.
     pub(crate) rejections: RejectionTracker,
@@ -55,8 +55,8 @@ pub(crate) struct ServingState {
     pub(crate) pending_log_copy: Option<LogId>,
     /// The exit to perform once the pending metadata writes are durable.
     pub(crate) pending_exit: Option<ExitReason>,
-    /// The last log term that this node has announced in hellos (handshake messages) to nodes with
-    /// a different bootstrap entry.
+    /// The last log term that this node has announced in hellos to nodes with a different bootstrap
+    /// entry.
     pub(crate) announced_term: Term,
     /// The last log term of the node whose bootstrap entry this node adopted, if it abandoned its
     /// own.
@@ -195,8 +195,8 @@ impl NodePhase {
     }
 
     /// Returns whether the node is waiting for `raft-ctl members` to add it. That command must
-    /// query the node's incarnation (the id of its data directory). The node has no users or data
-    /// yet, so any token suffices to read its status.
+    /// query the node's incarnation. The node has no users or data yet, so any token suffices to
+    /// read its status.
     pub(crate) fn is_waiting_to_join(&self) -> bool {
         matches!(self, NodePhase::Bootstrapping(state) if state.bootstrapper.is_waiting_to_join())
     }
@@ -224,8 +224,7 @@ impl ServingState {
         // An epoch started by `raft-ctl recover` has no bootstrap entry that could be abandoned.
         let is_original_epoch = bootstrap.epoch == self.epoch;
         // A bootstrap entry is *tentative* until it is known to be committed. A node in doubt may
-        // have quarantined (moved aside) the rest of its log, and its entry then merely looks
-        // tentative.
+        // have quarantined the rest of its log, and its entry then merely looks tentative.
         let is_log_intact = self.protection.provenance().doubt.is_none();
         is_original_epoch
             && is_log_intact

@@ -1,5 +1,5 @@
 //! Change records. The store records one [`Change`] for every modification of a key, whatever
-//! caused it. Watches, etcd long polls, connections from the `raft-gate` proxy and the [change
+//! caused it. Watches, etcd long polls, connections from gates and the [change
 //! journal](super::store::journal) all read these records.
 //!
 //! A [`Change`] is only a view for readers. The store collects the changes of the current entry in

@@ -75,8 +75,8 @@ pub struct EntryChanges {
     pub(super) packed: Vec<PackedChange>,
     /// Copies of the keys, values and session names that can't be referenced in the payload.
     pub(super) copied: Vec<u8>,
-    /// Whether the entry contains the *effects* (primitive writes) of a request that the leader has
-    /// executed, rather than a plain command that each node executes.
+    /// Whether the entry contains the effects of a request that the leader has executed, rather
+    /// than a plain command that each node executes.
     pub(in crate::kv) is_executed: bool,
 }
 

@@ -1,5 +1,4 @@
-//! The B+ tree above a map's [leaves](super::leaf). A map is an ordered set of *fields* with values,
-//! and the *rank* of a field is the number of fields before it.
+//! The B+ tree above a map's [leaves](super::leaf).
 //!
 //! Each branch stores a [`SubtreeSummary`] of the fields below it, so finding a field by rank and
 //! removing any range of fields take logarithmic time. Nodes are reference-counted and

@@ -1,6 +1,6 @@
-//! The store's interface for Redis and etcd commands: typed reads, and applying [effects](Effect),
-//! the elementary writes that those commands produce. The leader's executor applies each effect as
-//! a command produces it, and every node applies the effects of a committed entry.
+//! The store's interface for Redis and etcd commands: typed reads, and applying [effects](Effect).
+//! The leader's executor applies each effect as a command produces it, and every node applies the
+//! effects of a committed entry.
 //!
 //! Every change must also reach the change records, which feed watches, and the change journal,
 //! which keeps old values. Redis effects do that in three steps, so that many effects on one key

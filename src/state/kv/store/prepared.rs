@@ -9,8 +9,7 @@
 //! Any node does the same for an entry with very many effects, to keep that work off its event
 //! loop.
 //!
-//! The change journal, the undo log from which etcd clients read earlier revisions, isn't adopted.
-//! It isn't replicated state, so the node keeps its own.
+//! The change journal isn't adopted. It isn't replicated state, so the node keeps its own.
 
 use std::mem;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Checks the change records (which feed watches) and the change journal (the undo log for reads at
-//! earlier revisions) against the store's actual state after each entry.
+//! Checks the change records and the change journal against the store's actual state after each
+//! entry.
 
 use proptest::prelude::*;
 

@@ -1,5 +1,4 @@
-//! Tests of the state hash, and of detecting divergent members at checkpoints, the entries at which
-//! all nodes compare their state hashes.
+//! Tests of the state hash, and of detecting divergent members at checkpoints.
 
 use raft_model::{Configuration, Incarnation, Member, MemberInfo, MemberRole, NodeId};
 

@@ -1,8 +1,8 @@
 //! Table-driven tests of exactly-once semantics. Each case is a list of log entries with their
 //! expected results.
 //!
-//! Times are in seconds of log time (the timestamps of log entries). Each case starts at time 10,
-//! and sessions time out after 60 seconds.
+//! Times are in seconds of log time. Each case starts at time 10, and sessions time out after 60
+//! seconds.
 //!
 //! A session is identified by its name and its open time. It accepts a *window* of sequence numbers
 //! (seqs) that starts at the lowest unacknowledged one. The *eviction watermark* is the latest open

@@ -1,5 +1,4 @@
-//! Tests of map values, which hold Redis collections: their effects (the elementary writes that a
-//! leader replicates for a Redis command), hashes and snapshots.
+//! Tests of map values, which hold Redis collections: their effects, hashes and snapshots.
 
 use bytes::BytesMut;
 use proptest::prelude::*;

@@ -38,7 +38,7 @@ use raft_model::{
 use super::*;
 use crate::machine::users::{FOREIGN_SESSION_RESPONSE, SESSION_OWNERS_FEATURE_LEVEL};
 
-/// One second of log time (the timestamps of log entries), in nanoseconds.
+/// One second of log time, in nanoseconds.
 const SECOND: u64 = 1_000_000_000;
 
 /// A state machine to which a test applies entries in sequence.

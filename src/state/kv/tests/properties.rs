@@ -7,8 +7,7 @@ use super::inspections::create_indexes;
 use super::reference_model::ReferenceModel;
 use super::*;
 
-/// The unit by which log time (the timestamps of log entries) advances. The shortest session
-/// timeout is a few ticks.
+/// The unit by which log time advances. The shortest session timeout is a few ticks.
 pub(super) const TICK: u64 = SECOND / 3;
 
 const KEYS: [&[u8]; 4] = [b"a", b"ab", b"counter", b"a key that is longer than one node holds"];

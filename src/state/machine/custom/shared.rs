@@ -35,8 +35,8 @@ pub struct SharedMachine<M> {
     /// The first failure. It may have left a partial update, so the state machine is never called
     /// again.
     failure: OnceLock<MachineError>,
-    /// The random id of the data directory that the bookmark (the node's resume state, stored in
-    /// the state machine) belongs to. Set only for a persistent state machine.
+    /// The random id of the data directory that the bookmark belongs to. Set only for a persistent
+    /// state machine.
     pub incarnation: OnceLock<Incarnation>,
     /// Whether the state machine's `hash` method is running. The event loop can't otherwise
     /// distinguish hashing from the rest of a batch.

@@ -199,8 +199,8 @@ impl<M: Machine> RawMachine for CustomMachine<M> {
 
     fn restore(&mut self, context: &Context<'_>, part: &[u8]) -> Result<(), Error> {
         let (is_last, bytes) = read_part(&mut ByteReader::new(part))?;
-        // There is no buffer while a bookmark (the node's resume state) is loaded, since a bookmark
-        // holds no state machine data.
+        // There is no buffer while a bookmark is loaded, since a bookmark holds no state machine
+        // data.
         let chunk = self.restore_buffer.as_mut().ok_or("a bookmark contains a chunk")?;
         chunk.extend_from_slice(bytes);
         if !is_last {

@@ -1,8 +1,8 @@
-//! Leases: the sessions that the gate (the `raft-gate` proxy) opens to implement etcd leases.
+//! Leases: the sessions that the gate opens to implement etcd leases.
 //!
 //! etcd clients rely on a lease for its full TTL. So unlike other sessions, a lease is never
 //! evicted for capacity; new leases are rejected instead. All nodes must make the same decisions,
-//! so each rule is tied to a *feature level*, which the cluster raises once all members support it.
+//! so each rule is tied to a feature level.
 
 use std::time::Duration;
 

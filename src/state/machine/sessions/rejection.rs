@@ -61,8 +61,7 @@ pub enum CommandRejection {
         /// When that session was opened.
         opened_at: LogTime,
     },
-    /// The session's open time is in the future, that is, later than log time (the leader's
-    /// timestamp in the log).
+    /// The session's open time is in the future, that is, later than log time.
     #[error(
         "the opening time is later than log time; nothing was changed: use a log time that the \
          cluster has sent"

@@ -1,5 +1,4 @@
-//! The session information that is reported to clients. Times are in *log time*, the timestamp that
-//! the leader puts into each entry.
+//! The session information that is reported to clients.
 
 use std::time::Duration;
 

@@ -47,8 +47,7 @@ pub struct BookmarkManifest {
     /// The checksum of the header. The state hash covers neither the last applied entry nor its
     /// time.
     header_crc: u32,
-    /// The index and state hash that the node reported at its last checkpoint (an entry at which
-    /// members compare their hashes).
+    /// The index and state hash that the node reported at its last checkpoint.
     pub checkpoint: Option<CheckpointReport>,
 }
 

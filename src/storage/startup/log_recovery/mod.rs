@@ -89,8 +89,8 @@ pub(crate) fn read_log<D: Disk>(
     LogReader::new(disk, layout, access, record).read()
 }
 
-/// Like `read_log`, but trusts [outlines](outline) (cached segment summaries) and calls
-/// `after_read` after each read of up to 1 MiB.
+/// Like `read_log`, but trusts [outlines](outline) and calls `after_read` after each read of up to
+/// 1 MiB.
 pub(super) fn read_log_at_startup<D: Disk>(
     disk: &D,
     layout: &DirectoryLayout,

@@ -1,7 +1,6 @@
 //! A fake peer, with which a test controls how a real node bootstraps a cluster.
 //!
-//! One node creates the bootstrap entry, the first entry of the cluster's log, and offers it to its
-//! peers in a `Founding` frame.
+//! One node creates the bootstrap entry, and offers it to its peers in a `Founding` frame.
 
 use std::io::Write;
 use std::net::{IpAddr, TcpListener, TcpStream};

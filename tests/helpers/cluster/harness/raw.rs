@@ -14,7 +14,7 @@ use raft_wire::{
 
 use super::{Cluster, WAIT_TIMEOUT, wait_for};
 
-/// Encodes a client's hello (handshake message).
+/// Encodes a client's hello.
 pub fn client_hello() -> BytesMut {
     client_hello_with(|_| {})
 }

@@ -225,7 +225,6 @@ fn xreadgroup_without_count_returns_what_fits_the_budget() {
     assert!(matches!(reply, Reply::Groups(_)), "{reply:?}");
 }
 
-/// The gate is the proxy that translates a node's responses for Redis clients.
 #[test]
 fn gate_forwards_large_reply_with_little_memory_overhead() {
     let mut store = LocalExecutor::new(Box::new(()));

@@ -1,8 +1,8 @@
 //! Tests reads at earlier revisions and previous values, including for keys written by non-etcd
 //! clients. Both come from the store's change journal.
 //!
-//! A poll is the request for changes with which the gate (the proxy for etcd clients) serves
-//! watches. Range results are formatted as "PAIRS of TOTAL_COUNT".
+//! A poll is the request for changes with which the gate serves watches. Range results are
+//! formatted as "PAIRS of TOTAL_COUNT".
 
 use raft_state::kv::{Event, EventKind, KeyRange, Operation};
 

@@ -1,5 +1,4 @@
-//! Tests of users, tokens and permissions against real nodes, directly and through the gate (the
-//! Redis and etcd proxy).
+//! Tests of users, tokens and permissions against real nodes, directly and through the gate.
 
 use std::fs;
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! Tests of the `monitor` and `backup` privileges, of permission checks in dry runs, and of audit
-//! events, including those of the gate (the Redis and etcd proxy).
+//! events, including those of the gate.
 //!
 //! `raft-ctl` exits with 6 if permission is denied.
 

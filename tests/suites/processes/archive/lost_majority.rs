@@ -1,5 +1,5 @@
-//! Tests the procedures of docs/guide/how-to/lost-majority.md for an archive (a continuous backup; see mod.rs)
-//! that is ahead of the surviving node.
+//! Tests the procedures of docs/guide/how-to/lost-majority.md for an archive (see mod.rs) that is
+//! ahead of the surviving node.
 
 use std::fs;
 

@@ -29,8 +29,8 @@ pub(super) fn log_files(mock: &MockS3) -> Vec<String> {
     mock.with_files(|files| files.keys().filter(|path| path.contains(".log")).cloned().collect())
 }
 
-/// Archives a checkpoint (an entry with which a restore verifies its state hash), and then the keys
-/// `key-0`, `key-1` and so on, each in a log file of its own. Stops the archiver afterwards.
+/// Archives a checkpoint, and then the keys `key-0`, `key-1` and so on, each in a log file of its
+/// own. Stops the archiver afterwards.
 fn populate_unmerged(cluster: &Cluster, archive: &Archive) {
     let _archiver = archive.start_archiver(cluster, "--merge 0");
     archive.wait_until_caught_up(cluster);

@@ -1,5 +1,4 @@
-//! Tests of point-in-time recovery when log time (the leader's timestamp in each entry) differs
-//! from the wall clock.
+//! Tests of point-in-time recovery when log time differs from the wall clock.
 
 use std::time::{Duration, SystemTime};
 

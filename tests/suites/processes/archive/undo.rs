@@ -14,7 +14,7 @@ use raft_test_cluster::harness::{
 use super::{Archive, json_u64};
 use crate::gate::{Gate, redis_query};
 
-/// A cluster with a gate (the Redis and etcd proxy) and a continuous backup.
+/// A cluster with a gate and a continuous backup.
 struct Deployment {
     _archiver: Process,
     archive: Archive,

@@ -1,6 +1,5 @@
 //! Tests in which a known address starts to serve a different cluster, as with a stale DNS name
-//! after a migration. Clients and the gate (the Redis and etcd proxy) must stay pinned to the first
-//! cluster that they reached.
+//! after a migration. Clients and the gate must stay pinned to the first cluster that they reached.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::Stdio;

@@ -158,8 +158,8 @@ fn backups_of_earlier_versions_can_be_restored() {
     }
 }
 
-/// Reads a node's next message, which is either the reply to the hello (the handshake message) or a
-/// frame. Both headers end with the total length.
+/// Reads a node's next message, which is either the reply to the hello or a frame. Both headers end
+/// with the total length.
 fn read_message(stream: &mut TcpStream, is_hello_reply: bool) -> Vec<u8> {
     let mut bytes = vec![0; if is_hello_reply { 12 } else { 4 }];
     stream.read_exact(&mut bytes).expect("failed to read the response");

@@ -1,7 +1,7 @@
 //! Tests of `raft-ctl log` on the logs of real nodes, as described in docs/guide/how-to/log.md.
 //!
-//! An entry's `date` is wall-clock time. Its `time` is log time, the replicated clock, which
-//! doesn't advance during an outage. Exit code 7 means corrupt data.
+//! An entry's `date` is wall-clock time. Its `time` is log time, which doesn't advance during an
+//! outage. Exit code 7 means corrupt data.
 
 use std::fs;
 use std::io::{BufRead, BufReader};

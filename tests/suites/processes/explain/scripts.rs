@@ -1,5 +1,5 @@
 //! Tests that slow Lua scripts are reported by `raft-ctl explain`, and to the clients that wait
-//! behind them at the gate (the Redis proxy).
+//! behind them at the gate.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, channel};

@@ -1,4 +1,4 @@
-//! Tests of blocking commands and pub/sub across two gates (Redis proxies) while leaders fail.
+//! Tests of blocking commands and pub/sub across two gates while leaders fail.
 //!
 //! `RAFT.ONCE session seq command` runs a command exactly once, so the tests can retry it.
 

@@ -1,5 +1,5 @@
-//! Tests that the TLS certificate of an etcd client identifies its user. The gate (the etcd proxy)
-//! authenticates as an admin and acts on that user's behalf.
+//! Tests that the TLS certificate of an etcd client identifies its user. The gate authenticates as
+//! an admin and acts on that user's behalf.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! Tests that real Redis clients fail over to another gate (Redis proxy), with each method in
+//! Tests that real Redis clients fail over to another gate, with each method in
 //! `docs/guide/how-to/gates.md`. The fault `cut` is a network partition.
 
 use raft_test_cluster::harness::{

@@ -1,9 +1,7 @@
-//! Compatibility with the gates (Redis and etcd proxies) of earlier releases: they work with
-//! current nodes and during an upgrade, and the current gate keeps all their commands, routes and
-//! metrics.
+//! Compatibility with the gates of earlier releases: they work with current nodes and during an
+//! upgrade, and the current gate keeps all their commands, routes and metrics.
 //!
-//! `RAFT.ONCE session seq command` runs a command exactly once. The feature level is the
-//! cluster-wide version that rises once all nodes are upgraded.
+//! `RAFT.ONCE session seq command` runs a command exactly once.
 
 use std::collections::BTreeSet;
 use std::path::Path;

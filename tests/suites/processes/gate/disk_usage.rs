@@ -1,5 +1,5 @@
 //! Tests of the disk usage of nodes with the default settings, and of their behaviour on a small
-//! volume. The writes go through the gate, the Redis proxy.
+//! volume. The writes go through the gate.
 
 use std::fs;
 

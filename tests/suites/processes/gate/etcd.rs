@@ -1,6 +1,5 @@
-//! Tests of etcd's JSON API through the gate (the etcd proxy) while nodes fail, and the client that
-//! other tests use for that API. Keys and values are in base64, and error code 14 is gRPC's
-//! `UNAVAILABLE`.
+//! Tests of etcd's JSON API through the gate while nodes fail, and the client that other tests use
+//! for that API. Keys and values are in base64, and error code 14 is gRPC's `UNAVAILABLE`.
 
 use std::collections::HashSet;
 use std::io::{BufRead, BufReader, Read, Write};

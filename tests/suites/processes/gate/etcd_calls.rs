@@ -1,5 +1,5 @@
-//! Tests of how the gate (the etcd proxy) forwards etcd calls to the nodes, and of the alarms that
-//! it reports. The gRPC error codes 12 and 14 are `UNIMPLEMENTED` and `UNAVAILABLE`.
+//! Tests of how the gate forwards etcd calls to the nodes, and of the alarms that it reports. The
+//! gRPC error codes 12 and 14 are `UNIMPLEMENTED` and `UNAVAILABLE`.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;

@@ -1,4 +1,4 @@
-//! Runs unmodified etcd clients while the leader and each gate (etcd proxy) are killed once.
+//! Runs unmodified etcd clients while the leader and each gate are killed once.
 
 use std::fs;
 use std::path::Path;

@@ -1,6 +1,4 @@
-//! Tests that a gate (the Redis and etcd proxy) on a new cluster uses the cluster's feature level
-//! from its first command on. The feature level is the cluster-wide version that enables new
-//! features.
+//! Tests that a gate on a new cluster uses the cluster's feature level from its first command on.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};

@@ -10,7 +10,7 @@ use super::{Gate, python_path, redis_query, repo_path};
 
 const MAX_MEMORY_BYTES: u64 = 64 << 20;
 
-/// Starts a cluster with a `MaxMemory` of 64 MiB, and a gate (the Redis proxy).
+/// Starts a cluster with a `MaxMemory` of 64 MiB, and a gate.
 fn start_low_memory_cluster(spec: &ClusterSpec) -> (Cluster, Gate) {
     let mut cluster = Cluster::new(spec);
     cluster.replace_in_config("MinFreeSpace = 0", "MinFreeSpace = 0\nMaxMemory = 64MiB");

@@ -1,5 +1,4 @@
-//! Tests that all health checks of a gate (the Redis and etcd proxy) reflect whether a client can
-//! write through it.
+//! Tests that all health checks of a gate reflect whether a client can write through it.
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, TcpStream};

@@ -1,6 +1,6 @@
 //! Tests of Redis requests that could crash a node. They are served in parts or rejected, or at
-//! least the gate (the Redis proxy) doesn't retry them on a second node. A node runs Lua scripts in
-//! a child process, its interpreter.
+//! least the gate doesn't retry them on a second node. A node runs Lua scripts in a child process,
+//! its interpreter.
 
 use std::fs;
 use std::thread;

@@ -1,5 +1,5 @@
-//! Tests of Redis commands that the gate (the Redis proxy) passes to the leader for execution, such
-//! as scripts and transactions: they don't starve, and they can be retried safely with
+//! Tests of Redis commands that the gate passes to the leader for execution, such as scripts and
+//! transactions: they don't starve, and they can be retried safely with
 //! `RAFT.ONCE session seq command`.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

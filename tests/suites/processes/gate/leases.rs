@@ -1,5 +1,5 @@
-//! Tests of the leases, locks and elections of etcd's API, through the gate (the etcd proxy). A
-//! lease is stored as a client session named `etcd-lease-ID`.
+//! Tests of the leases, locks and elections of etcd's API, through the gate. A lease is stored as a
+//! client session named `etcd-lease-ID`.
 
 use std::time::Duration;
 

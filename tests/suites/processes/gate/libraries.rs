@@ -1,6 +1,6 @@
 //! Runs unmodified Redis libraries that use `PFADD`, keyspace notifications and `CLIENT TRACKING`
-//! while leaders are killed, and lets a real exporter scrape a gate (the Redis proxy). The
-//! assertions are in the Python scripts.
+//! while leaders are killed, and lets a real exporter scrape a gate. The assertions are in the
+//! Python scripts.
 
 use raft_test_cluster::harness::{ClusterSpec, isolated_command, run};
 

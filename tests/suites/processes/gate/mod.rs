@@ -1,5 +1,5 @@
-//! Tests of the gate (`raft-gate`, the Redis and etcd proxy) against real nodes. This file has the
-//! shared helpers, and tests of Redis clients while nodes fail.
+//! Tests of the gate against real nodes. This file has the shared helpers, and tests of Redis
+//! clients while nodes fail.
 
 mod blocking;
 mod certificates;

@@ -1,6 +1,5 @@
-//! Tests that library clients and clients of the gate (the Redis and etcd proxy) switch to a new
-//! leader, both when the old leader stops responding and when leadership moves to the preferred
-//! node.
+//! Tests that library clients and clients of the gate switch to a new leader, both when the old
+//! leader stops responding and when leadership moves to the preferred node.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,5 +1,4 @@
-//! Tests of the gate (the Redis proxy) with clients that send long pipelines, never read their
-//! replies, or retry.
+//! Tests of the gate with clients that send long pipelines, never read their replies, or retry.
 
 use std::fs;
 use std::io::{ErrorKind, Write};

@@ -1,6 +1,6 @@
-//! Runs unmodified job queue libraries against the gate (the Redis proxy) while leaders are killed
-//! and paused, using the demo in `examples/queues` with fewer jobs. Also tests calls that process a
-//! whole backlog at once.
+//! Runs unmodified job queue libraries against the gate while leaders are killed and paused, using
+//! the demo in `examples/queues` with fewer jobs. Also tests calls that process a whole backlog at
+//! once.
 
 use std::fs;
 use std::path::Path;

@@ -1,5 +1,4 @@
-//! Differential tests: the gate (the etcd proxy) and a real etcd must give the same responses to
-//! the same requests.
+//! Differential tests: the gate and a real etcd must give the same responses to the same requests.
 
 use std::process::Command;
 

@@ -1,5 +1,4 @@
-//! Tests that a `SCAN` continues across several gates (Redis proxies) while leaders and gates are
-//! replaced.
+//! Tests that a `SCAN` continues across several gates while leaders and gates are replaced.
 
 use raft_test_cluster::harness::{Cluster, ClusterSpec};
 

@@ -1,5 +1,5 @@
-//! Tests of the Redis Sentinel port: gates (Redis proxies) agree through the cluster on which of
-//! them is the master, in any cluster state.
+//! Tests of the Redis Sentinel port: gates agree through the cluster on which of them is the
+//! master, in any cluster state.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,6 +1,6 @@
 //! Simulates a Kubernetes rolling update in which each node returns at a new IP address, while DNS
-//! keeps returning the old one. Writes through the gate (the Redis proxy) must not fail. The
-//! preloaded library stale_names.c fakes the name resolution.
+//! keeps returning the old one. Writes through the gate must not fail. The preloaded library
+//! stale_names.c fakes the name resolution.
 
 use std::net::{IpAddr, TcpListener};
 use std::process::Command;

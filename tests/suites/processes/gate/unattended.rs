@@ -1,6 +1,6 @@
 //! Simulates a year of cluster maintenance while BullMQ uses the cluster through the Sentinel
-//! addresses of three gates (Redis proxies). Programs are stopped and started, and raft.ini is
-//! edited, but nobody runs `raft-ctl`.
+//! addresses of three gates. Programs are stopped and started, and raft.ini is edited, but nobody
+//! runs `raft-ctl`.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,5 +1,5 @@
-//! Tests that Redis and etcd clients log in to the gate (their proxy) as cluster users, and get
-//! those users' permissions.
+//! Tests that Redis and etcd clients log in to the gate as cluster users, and get those users'
+//! permissions.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};

@@ -1,6 +1,6 @@
-//! Tests that the watch of a rarely written ("quiet") key resumes at another gate (etcd proxy)
-//! without a "compacted" error, although the node has evicted older revisions from its history.
-//! Kubernetes rebuilds a cache for each watch that fails to resume.
+//! Tests that the watch of a rarely written ("quiet") key resumes at another gate without a
+//! "compacted" error, although the node has evicted older revisions from its history. Kubernetes
+//! rebuilds a cache for each watch that fails to resume.
 
 use raft_test_cluster::harness::{Cluster, ClusterSpec, assert_contains, wait_for};
 

@@ -1,5 +1,5 @@
-//! Tests of etcd watch streams that carry many watches through the gate (the etcd proxy), while
-//! leaders and permissions change.
+//! Tests of etcd watch streams that carry many watches through the gate, while leaders and
+//! permissions change.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;

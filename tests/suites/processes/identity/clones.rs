@@ -1,5 +1,5 @@
-//! Tests in which a clone of node 3, started from an image (a copy of its data directory), runs
-//! alongside the original in an idle cluster. The rejected process exits with code 6.
+//! Tests in which a clone of node 3, started from an image, runs alongside the original in an idle
+//! cluster. The rejected process exits with code 6.
 
 use raft_test_cluster::harness::{ClusterSpec, Process, make_leader};
 use rustix::process::Signal;
@@ -59,7 +59,7 @@ fn clone_replaces_unresponsive_original() {
     assert_eq!(count_keys(&cluster, ""), 2 * KEY_COUNT);
 }
 
-/// The boot count is the number of starts on a data directory, so an old image has a lower one.
+/// An old image has a lower boot count.
 #[test]
 fn lower_boot_count_suspends_node_until_leader_checks_it() {
     let (mut cluster, image) = idle_cluster_with_image(&ClusterSpec::STABLE_LEADER);

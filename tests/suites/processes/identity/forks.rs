@@ -1,5 +1,5 @@
-//! Tests of forks: a node restored from an old image (a copy of its data directory) helps to elect
-//! a leader while every node with the newer entries is down, so committed writes are lost.
+//! Tests of forks: a node restored from an old image helps to elect a leader while every node with
+//! the newer entries is down, so committed writes are lost.
 //!
 //! The lost branch has the keys `late-*`, which `roll_back_node_3` writes, and the surviving branch has
 //! `other-*`. A node that rejoins quarantines the lost entries in `set-aside/`.

@@ -61,8 +61,7 @@ pub(crate) fn wait_for_health(cluster: &Cluster, texts: &[&str]) -> String {
     })
 }
 
-/// Waits until a new incarnation (the same node id with a new data directory) has replaced
-/// `old_member` as a voter and the cluster is healthy.
+/// Waits until a new incarnation has replaced `old_member` as a voter and the cluster is healthy.
 #[track_caller]
 fn wait_for_new_incarnation(cluster: &Cluster, old_member: Member) {
     let id = old_member.id.number();

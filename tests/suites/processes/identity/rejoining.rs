@@ -1,8 +1,8 @@
 //! Tests of nodes that rejoin automatically after losing data, and of the advice that is printed
 //! when an operator must step in.
 //!
-//! A wiped node rejoins as a new *incarnation*: the same node id with a new data directory. A node
-//! exits with code 6 if its directory is rejected, and with 75 if it needs a restart.
+//! A wiped node rejoins as a new incarnation. A node exits with code 6 if its directory is
+//! rejected, and with 75 if it needs a restart.
 
 use raft_test_cluster::harness::ClusterSpec;
 

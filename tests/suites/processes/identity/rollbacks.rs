@@ -1,5 +1,5 @@
-//! Tests of rollbacks: node 3 restarts from an old image (a copy of its data directory), so only
-//! node 1 still has the latest writes, the keys `late-*`.
+//! Tests of rollbacks: node 3 restarts from an old image, so only node 1 still has the latest
+//! writes, the keys `late-*`.
 //!
 //! A node has *regressed* if its peers know that it has lost state which it had acknowledged. See
 //! docs/internals/rollback-protocol.md.

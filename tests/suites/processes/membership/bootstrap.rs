@@ -103,8 +103,7 @@ fn form_flag_is_rejected_with_fixed_cluster_id() {
     cluster.wait_for_convergence();
 }
 
-/// Waits until node 2 has applied this feature level (the cluster-wide version that enables new
-/// features).
+/// Waits until node 2 has applied this feature level.
 #[track_caller]
 pub(crate) fn wait_for_feature_level(cluster: &Cluster, level: u32) {
     wait_for("the feature level", || {

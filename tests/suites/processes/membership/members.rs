@@ -50,8 +50,7 @@ pub(crate) fn voter_ids(cluster: &Cluster) -> Vec<u16> {
     voters.map(|member| member.id.number()).collect()
 }
 
-/// Waits until a node responds, and returns its identity: its id and its incarnation (the random id
-/// of its data directory).
+/// Waits until a node responds, and returns its identity: its id and its incarnation.
 pub(crate) fn wait_for_identity(cluster: &Cluster, id: u16) -> Member {
     cluster.wait_for_status(id).node
 }

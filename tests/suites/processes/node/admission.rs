@@ -147,8 +147,7 @@ fn rejected_client_that_keeps_sending_does_not_block_others() {
     let mut requests = client_hello_with(|hello| hello.party.protocol = unsupported_version);
     requests.extend(raw::repeat_request(20_000, &RequestBody::Ping));
     for id in cluster.ids() {
-        // The reply to the hello (the handshake message) must arrive regardless of what the client
-        // sends next.
+        // The reply to the hello must arrive regardless of what the client sends next.
         let mut stream = raw::connect(&cluster, id);
         stream.write_all(&requests).expect("the node should keep reading");
         let rejection =

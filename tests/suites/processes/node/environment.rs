@@ -1,5 +1,5 @@
-//! Tests that the nodes, `raft-ctl` and the gate (the Redis and etcd proxy) work without a
-//! configuration file if `RAFT_NODES` lists the nodes.
+//! Tests that the nodes, `raft-ctl` and the gate work without a configuration file if `RAFT_NODES`
+//! lists the nodes.
 
 use std::fs;
 use std::net::TcpStream;

@@ -1,5 +1,4 @@
-//! Tests that the node and the gate (the Redis and etcd proxy) use transparent huge pages only if
-//! the huge page size is small.
+//! Tests that the node and the gate use transparent huge pages only if the huge page size is small.
 
 use std::fs;
 use std::process::Command;

@@ -1,5 +1,4 @@
-//! Tests of nodes whose data reaches `MaxMemory`. Redis commands go through the gate, the Redis
-//! proxy.
+//! Tests of nodes whose data reaches `MaxMemory`. Redis commands go through the gate.
 
 use raft_test_cluster::harness::{Cluster, ClusterSpec, WriteOutcome, assert_contains, wait_until};
 use redis::Commands;

@@ -1,5 +1,5 @@
-//! Tests with Lua scripts that hang or crash their interpreter, which is a child process of the
-//! node. The node's executor thread drives the interpreter and runs its Redis commands.
+//! Tests with Lua scripts that hang or crash their interpreter. The node's executor thread drives
+//! the interpreter and runs its Redis commands.
 
 use std::collections::BTreeSet;
 use std::fs;

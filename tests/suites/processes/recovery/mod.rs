@@ -1,7 +1,7 @@
 //! Tests of recovery from a permanently lost majority, following docs/guide/how-to/lost-majority.md.
 //!
-//! The survivors start a new epoch: a generation of the cluster that excludes the lost nodes. Exit
-//! code 6 means that a command or a node was rejected.
+//! The survivors start a new epoch that excludes the lost nodes. Exit code 6 means that a command
+//! or a node was rejected.
 
 pub(crate) mod restore;
 mod revisions;

@@ -2,7 +2,7 @@
 //! cluster.
 //!
 //! Both are log indexes, so the new cluster skips ahead. The tests check revisions through the
-//! gate, the etcd proxy.
+//! gate.
 
 use raft_test_cluster::harness::{
     Cluster, ClusterSpec, Release, ReleaseCheckout, assert_contains, isolated_command,

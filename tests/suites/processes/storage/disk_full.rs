@@ -61,7 +61,7 @@ fn full_disk_is_not_mistaken_for_empty_queue() {
     let mut worker = gate.connect();
     wait_until("a job", || redis_query::<u64>(&mut worker, "RPUSH jobs a").is_ok());
     cluster.fill_volume(&volume);
-    // On a busy host, the gate (the Redis proxy) may time out before the node responds.
+    // On a busy host, the gate may time out before the node responds.
     wait_until("the node's rejection", || {
         let rejection = redis_query::<redis::Value>(&mut worker, "BLPOP jobs 0.1").unwrap_err();
         rejection.to_string().contains("disk is full")

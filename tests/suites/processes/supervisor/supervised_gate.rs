@@ -1,5 +1,4 @@
-//! Tests of `--gate` and `--single`, with which one supervisor runs a node and its gate (the Redis
-//! and etcd proxy).
+//! Tests of `--gate` and `--single`, with which one supervisor runs a node and its gate.
 
 use std::fs;
 use std::net::{SocketAddr, TcpListener, TcpStream};

@@ -1,4 +1,4 @@
-//! Tests that rotate the token and the certificates of a running gate (the Redis and etcd proxy).
+//! Tests that rotate the token and the certificates of a running gate.
 
 use std::io::{BufRead, BufReader};
 use std::time::SystemTime;

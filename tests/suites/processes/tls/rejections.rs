@@ -71,8 +71,7 @@ fn rejected_client_learns_what_is_wrong_with_its_certificate() {
     cluster.node(1).wait_for_output("none of the CAs that this side trusts");
 }
 
-/// Sends a hello (the handshake message) that claims to come from node 7, using a certificate
-/// issued for `name`.
+/// Sends a hello that claims to come from node 7, using a certificate issued for `name`.
 fn send_hello_as_node_7(cluster: &Cluster, authority: &TestCa, name: &str) -> HelloResult {
     authority.issue(name, 7).write(&cluster.directory().join("tls"), "seven");
     let Endpoint { address, node, .. } = cluster.client_options([1]).endpoints.remove(0);
@@ -127,8 +126,8 @@ fn sender_without_certificate_cannot_stop_a_node() {
     wait_for("a write", || client.put("key", "value").ok());
     let status = wait_for("a leader", || client.status().ok());
     let member_2 = status.configuration.members()[1].identity();
-    // Without a leader, a node stops if a member is in a later epoch (the cluster's generation,
-    // which `raft-ctl recover` raises). The hello below claims such an epoch.
+    // Without a leader, a node stops if a member is in a later epoch. The hello below claims such
+    // an epoch.
     cluster.node(2).kill();
     cluster.node(3).kill();
     let mut node_1_client =

@@ -1,5 +1,5 @@
 //! Tests of a cluster that requires TLS and uses the certificates of `raft-ctl tls init`, with
-//! every kind of client: `raft-ctl`, the gate (the Redis and etcd proxy) and the client library.
+//! every kind of client: `raft-ctl`, the gate and the client library.
 
 use raft_client::{Client, ClientAuthFiles, Watch};
 use raft_ops::config::{self, Overrides};

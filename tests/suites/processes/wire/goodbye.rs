@@ -8,8 +8,7 @@ use raft_test_cluster::harness::{Cluster, ClusterSpec, WAIT_TIMEOUT, assert_cont
 
 use super::{decode_capture, ping_frame, request_frame};
 
-/// Sends a hello (the handshake message) and all of `bytes` without reading. Then returns the
-/// node's last message, decoded.
+/// Sends a hello and all of `bytes` without reading. Then returns the node's last message, decoded.
 fn last_message_after(cluster: &Cluster, bytes: &[u8]) -> String {
     let mut stream = raw::connect_with_hello(cluster, 1);
     stream.set_write_timeout(Some(WAIT_TIMEOUT)).expect("a timeout can be set");

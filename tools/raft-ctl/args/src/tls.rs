@@ -1,5 +1,4 @@
-//! The options of `tls`, which manages the certificates of nodes, users and gates (instances of the
-//! Redis and etcd proxy `raft-gate`).
+//! The options of `tls`, which manages the certificates of nodes, users and gates.
 
 use std::time::Duration;
 

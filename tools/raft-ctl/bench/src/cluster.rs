@@ -146,7 +146,7 @@ fn is_local(endpoint: &Endpoint) -> bool {
     addresses.iter().any(|address| UdpSocket::bind((address.ip(), 0)).is_ok())
 }
 
-/// Reads a key, and returns the log time (the replicated clock of the cluster) of the response.
+/// Reads a key, and returns the log time of the response.
 pub(super) fn read_log_time(
     consistency: Consistency,
     context: &Context,

@@ -1,8 +1,8 @@
 //! A connection of the load generator, with its requests in flight.
 //!
 //! The handshake, TLS, framing, buffering and reply decoding come from the client library
-//! (`rules::Connection`). The library's dispatcher (its request loop) isn't used, because it keeps
-//! a copy of each request for retries, whereas the benchmark can regenerate the request.
+//! (`rules::Connection`). The library's dispatcher isn't used, because it keeps a copy of each
+//! request for retries, whereas the benchmark can regenerate the request.
 
 use std::io;
 use std::net::SocketAddr;

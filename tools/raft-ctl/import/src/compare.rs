@@ -1,5 +1,5 @@
-//! The last pass of an import: reads each key of the source (a file or a server) from the cluster,
-//! and compares type, value and TTL.
+//! The last pass of an import: reads each key of the source from the cluster, and compares type,
+//! value and TTL.
 //!
 //! The calling thread reads the source, and sends batches of [`ExpectedKey`]s through a channel.
 //! Worker threads look them up in the cluster. Values are compared by [`ValueFingerprint`], so they
@@ -198,8 +198,8 @@ impl SourceComparator<'_> {
         let keys = batch.iter().map(|expected| &expected.key[..]);
         let lookup = lookup::inspect_keys(client, keys, LookupMode::WithValues)
             .map_err(|error| diagnose::to_cli_error(&error, self.context))?;
-        // Expiry times are in log time, the cluster's own clock. Convert them all to Unix time now:
-        // reading collections is slow, so `lookup.log_time` would be outdated afterwards.
+        // Expiry times are in log time. Convert them all to Unix time now: reading collections is
+        // slow, so `lookup.log_time` would be outdated afterwards.
         let to_actual = |key| ActualKey::new(key, lookup.log_time);
         let actual_keys: Vec<_> = lookup.keys.into_iter().map(|key| key.map(to_actual)).collect();
 

@@ -1,5 +1,5 @@
-//! Looks up keys and their expiry times in the cluster. Keys expire by *log time*, the cluster's
-//! own clock, which may differ from Unix time.
+//! Looks up keys and their expiry times in the cluster. Keys expire by log time, which may differ
+//! from Unix time.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;

@@ -247,7 +247,7 @@ fn check_quorum_and_members(cluster: &ClusterStatus, issues: &mut Vec<HealthIssu
         Some(_) => {}
     }
     let members = cluster.members();
-    // A member's incarnation, the id of its data directory, is unknown until it first joins.
+    // A member's incarnation is unknown until it first joins.
     for member in members.iter().filter(|member| member.incarnation.is_none()) {
         let id = member.id;
         let address = &member.address;

@@ -11,7 +11,7 @@ const GATE_FILE_PREFIX: &str = "gate-";
 pub(crate) enum Subject {
     /// A node or a user of a cluster.
     Member(CertificateName),
-    /// A `raft-gate` proxy. Redis and etcd clients reach it at this host name or address.
+    /// A gate. Redis and etcd clients reach it at this host name or address.
     Gate(String),
 }
 

@@ -172,8 +172,7 @@ fn unresolvable_endpoint_is_blamed_on_dns() {
 fn node_without_data_does_not_count_as_responding_voter() {
     let empty_node = FakeCluster::joining(0, 2);
     let behavior = NodeBehavior::RejectRequests(RejectionCode::NoLeader);
-    // Member 2 is registered with incarnation (data directory id) 99, which the empty node doesn't
-    // have.
+    // Member 2 is registered with incarnation 99, which the empty node doesn't have.
     let cluster =
         FakeCluster::with_peers(behavior, &[voter(2, 99, empty_node.port), voter(3, 3, 1)]);
     let endpoints = format!("127.0.0.1:{},127.0.0.1:{},127.0.0.1:1", cluster.port, empty_node.port);

@@ -1,8 +1,7 @@
 //! Tests of the output and exit codes of the commands that inspect or benchmark a cluster.
 //!
-//! In `voter(id, incarnation, port)`, the incarnation identifies the member's data directory. A
-//! fake node's incarnation equals its id, so 99 stands for a lost directory. Nothing listens on
-//! port 1.
+//! The arguments of `voter` are the id, the incarnation and the port. A fake node's incarnation
+//! equals its id, so 99 stands for a lost directory. Nothing listens on port 1.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};

@@ -137,8 +137,7 @@ fn log_dump_prints_decoded_entries() {
     assert_eq!(lines.len(), 6);
 }
 
-/// Log time is the timestamp that the leader puts into each entry. After a cluster has been down
-/// for a month, its log time is a month behind the wall clock.
+/// After a cluster has been down for a month, its log time is a month behind the wall clock.
 #[test]
 fn log_time_is_never_shown_as_a_date() {
     let (_parent, path) = create_data_dir();

@@ -231,8 +231,7 @@ pub(crate) fn member(id: u16) -> Member {
     Member { id: NodeId::new(id).unwrap(), incarnation: Incarnation(u128::from(id)) }
 }
 
-/// Describes a voter. The incarnation identifies its data directory. A fake node's actual
-/// incarnation equals its id; see [`member`].
+/// Describes a voter. A fake node's actual incarnation equals its id; see [`member`].
 pub(crate) fn voter(id: u16, incarnation: u128, port: u16) -> MemberInfo {
     MemberInfo {
         id: NodeId::new(id).unwrap(),

@@ -1,6 +1,5 @@
-//! The thread that announces a gate (a proxy instance) with a Redis Sentinel port to the Raft
-//! leader. The leader responds with the *roster*: the list of live gates, the first of which is the
-//! Sentinel master.
+//! The thread that announces a gate with a Redis Sentinel port to the Raft leader. The leader
+//! responds with the roster, whose first gate is the Sentinel master.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
 use std::time::{Duration, Instant};

@@ -1,6 +1,5 @@
 //! The feature levels that the gate requires, and the error that clients get if the cluster is
-//! below them. The *feature level* is a cluster-wide version that determines which requests the
-//! nodes support.
+//! below them.
 
 use raft_client::{ClientError, RejectionReason};
 use raft_wire::{RejectionCause, RejectionCode};

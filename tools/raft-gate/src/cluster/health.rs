@@ -1,5 +1,5 @@
-//! Tracks whether clients can currently write through this gate (proxy instance), and whether they
-//! should switch to another one.
+//! Tracks whether clients can currently write through this gate, and whether they should switch to
+//! another one.
 //!
 //! A thread probes the leader periodically, and records each success or [`HealthError`] in
 //! [`ClusterHealth`]. The threads that serve clients call one of three checks:

@@ -1,8 +1,7 @@
 //! The thread that probes the leader, and logs when the cluster becomes available or unavailable.
 //!
 //! A *probe* is a linearizable read followed by a request for the leader's status. Its results go
-//! into [`ClusterInfo`]. The [`audit`] events of the gate (this proxy) travel over the same
-//! connection.
+//! into [`ClusterInfo`]. The [`audit`] events of the gate travel over the same connection.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

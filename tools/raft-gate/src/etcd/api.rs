@@ -1,5 +1,4 @@
-//! The state and per-call context that the gRPC and JSON forms of the etcd API share. The *gate* is
-//! this proxy.
+//! The state and per-call context that the gRPC and JSON forms of the etcd API share.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! Authenticates etcd clients, and finds the cluster connections that act on their behalf.
 //!
 //! A call's user is identified by a token or a client certificate; with neither, the call acts as
-//! the gate's own user. The gate checks no permissions itself. Each user gets an *upstream*, a set
-//! of cluster connections with that user's identity, and the nodes authorize each request on them.
+//! the gate's own user. The gate checks no permissions itself. Each user gets an upstream with that
+//! user's identity, and the nodes authorize each request on them.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

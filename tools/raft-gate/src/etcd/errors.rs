@@ -53,8 +53,8 @@ pub(super) fn to_etcd_error(error: ClientError) -> EtcdError {
         },
         // `Door` means that a node rejected the handshake.
         RejectionReason::Door { code: HelloRejection::AUTHENTICATION, .. } => INVALID_AUTH_TOKEN,
-        // `OpeningAhead`: the opening time of a session is later than log time (the replicated
-        // clock), which will catch up.
+        // `OpeningAhead`: the opening time of a session is later than log time, which will catch
+        // up.
         reason @ (RejectionReason::Door { .. }
         | RejectionReason::Store(CommandRejection::OpeningAhead { .. })) => {
             EtcdError::new(Code::Unavailable, reason.to_string())

@@ -1,7 +1,6 @@
-//! etcd's KV service. The gate (this proxy) forwards the calls to the nodes, which run them on
-//! their *executor* thread. A `CallContext` holds one call's user and, in `api`, the state that all
-//! calls share. Calls go through the user's *upstream*: its cluster connections, and a session that
-//! deduplicates writes by sequence number.
+//! etcd's KV service. The gate forwards the calls to the nodes, which run them on their executor
+//! thread. A `CallContext` holds one call's user and, in `api`, the state that all calls share.
+//! Calls go through the user's upstream, whose session deduplicates writes by sequence number.
 
 use bytes::Bytes;
 use prost::Message;

@@ -35,8 +35,8 @@ const MAX_RENEWALS_IN_FLIGHT: usize = 512;
 /// How long a keepalive is retried without a leader, as in etcd. Then its client tries another gate.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(7);
 
-/// Grants of the same id may read the same log time (the replicated clock). Each backdates its
-/// session by up to this many nanoseconds, so that one isn't mistaken for a retry of the other.
+/// Grants of the same id may read the same log time. Each backdates its session by up to this many
+/// nanoseconds, so that one isn't mistaken for a retry of the other.
 const OPEN_TIME_JITTER_NANOS: u64 = 1 << 14;
 
 /// The TTL that etcd reports for a lease that doesn't exist.

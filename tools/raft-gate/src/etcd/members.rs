@@ -1,10 +1,10 @@
 //! etcd's membership and status calls, and the health checks.
 //!
-//! etcd clients connect to the members that `MemberList` returns, so the members are the *gates*
-//! (the instances of this proxy), not the Raft nodes. The operator may list all gates in
-//! `EtcdUrls`. Otherwise a gate lists only itself, at the address that the client used. A gate
-//! represents its *local node*, the node on its host: the gate is reported as the leader when that
-//! node leads, and is unhealthy when that node is.
+//! etcd clients connect to the members that `MemberList` returns, so the members are the gates, not
+//! the Raft nodes. The operator may list all gates in `EtcdUrls`. Otherwise a gate lists only
+//! itself, at the address that the client used. A gate represents its *local node*, the node on its
+//! host: the gate is reported as the leader when that node leads, and is unhealthy when that node
+//! is.
 //!
 //! | Check | Used by | Queries the cluster |
 //! |---|---|---|

@@ -1,4 +1,4 @@
-//! The etcd API messages that only the gate (the proxy) needs, limited to the fields that it uses.
+//! The etcd API messages that only the gate needs, limited to the fields that it uses.
 
 use bytes::Bytes;
 pub(super) use raft_commands::etcd::messages::*;

@@ -1,5 +1,5 @@
 //! The Lua script cache for `EVALSHA`. Nodes store no scripts: each batch of commands that the gate
-//! (this proxy) sends carries the sources that it needs.
+//! sends carries the sources that it needs.
 
 use bytes::Bytes;
 use lru::LruCache;

@@ -27,8 +27,8 @@ pub(crate) struct Server {
     pub(super) signals: Signals,
     pub(super) service_manager: ServiceManager,
     pub(super) options: Options,
-    /// Receives the *roster*, the list of live gates. `None` without a Sentinel port, and while a
-    /// gate other than the master stops.
+    /// Receives the roster. `None` without a Sentinel port, and while a gate other than the master
+    /// stops.
     pub(super) announcer: Option<AnnouncerHandle>,
     /// The server for etcd clients, if it is enabled.
     pub(super) etcd: Option<EtcdServer>,

@@ -1,4 +1,4 @@
-//! Tests of the deadlines and timeouts of etcd calls through the gate (the proxy).
+//! Tests of the deadlines and timeouts of etcd calls through the gate.
 //!
 //! A gRPC status is compared as "CODE message": 0 is OK, 3 INVALID_ARGUMENT and 14 UNAVAILABLE. In
 //! a `grpc-timeout`, `m` means milliseconds, `S` seconds, `M` minutes and `H` hours.

@@ -96,8 +96,7 @@ fn logs_events_as_json() {
     assert!(output.contains("\"event\":\"stopped\",\"code\":0"), "{output}");
 }
 
-/// Responds to node 1's hello (handshake) as an empty node 2 of version 0.1 would. Returns the
-/// connection.
+/// Responds to node 1's hello as an empty node 2 of version 0.1 would. Returns the connection.
 fn accept_as_old_node(listener: &TcpListener) -> TcpStream {
     listener.set_nonblocking(true).unwrap();
     let (mut stream, _) = wait_for("node 1 to connect", || listener.accept().ok());

@@ -1,5 +1,4 @@
-//! Test helpers that run the gate (`raft-gate`, the Redis and etcd proxy), and talk to it as a
-//! Redis or HTTP client.
+//! Test helpers that run the gate, and talk to it as a Redis or HTTP client.
 
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};

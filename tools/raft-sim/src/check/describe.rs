@@ -1,5 +1,4 @@
-//! Formats the operations of a history (the recorded client calls and their responses) for
-//! violation reports.
+//! Formats the operations of a history for violation reports.
 
 use super::history::{
     CallCompletion, History, RecordedCall, RecordedRequest, SwapCondition, WriteOp, WriteResult,

@@ -2,12 +2,11 @@
 //!
 //! During a simulation, clients record their writes and all responses in an [`EtcdHistory`]. At the
 //! end, [`EtcdHistory::check`] replays the committed log on a real store that has no change journal
-//! (a node's record of recent changes) and never restarts, and keeps the keys and changes of each
-//! entry as the reference:
+//! and never restarts, and keeps the keys and changes of each entry as the reference:
 //!
 //! - The response to a transaction or a read must equal that of the [`EtcdModel`] on these keys.
-//! - A *poll*, with which a gate (the Redis/etcd proxy) requests the changes since some revision
-//!   from a node, must return these changes.
+//! - A *poll*, with which a gate requests the changes since some revision from a node, must return
+//!   these changes.
 //! - So must the responses to a watch: see [`watches`].
 
 mod watches;

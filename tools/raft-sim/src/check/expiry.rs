@@ -1,9 +1,8 @@
 //! Checks that nothing expires early, as measured by the simulator's true clock ("sim time").
 //!
-//! A TTL, such as a lock's, starts at the log time (the leader's timestamp) of the entry A that
-//! grants it, and expires with the first entry B whose log time is that much later. But the client
-//! measures the TTL from when it sent its request. So for each acknowledged entry A and each later
-//! entry B:
+//! A TTL, such as a lock's, starts at the log time of the entry A that grants it, and expires with
+//! the first entry B whose log time is that much later. But the client measures the TTL from when
+//! it sent its request. So for each acknowledged entry A and each later entry B:
 //!
 //! ```text
 //! log time of B - log time of A  <=  sim time when B is written - sim time when A was requested

@@ -1,7 +1,7 @@
-//! Checks the replies that Redis clients receive from gates (`raft-gate` proxies). A Redis reply
-//! doesn't name its log entry, so it can't be compared with a replay of the log. Instead, clients
-//! use operations whose replies reveal their order: counters only increase, and each job (a queue
-//! element) and each published message is a unique number.
+//! Checks the replies that Redis clients receive from gates. A Redis reply doesn't name its log
+//! entry, so it can't be compared with a replay of the log. Instead, clients use operations whose
+//! replies reveal their order: counters only increase, and each job (a queue element) and each
+//! published message is a unique number.
 //!
 //! All clients report to one [`GateHistory`]:
 //!

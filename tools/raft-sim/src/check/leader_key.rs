@@ -22,8 +22,7 @@ pub type LeaderIdentity = (Index, Vec<u8>);
 struct Tenure {
     /// The index of the last entry after which the client is known to be the leader.
     confirmed_index: Index,
-    /// The log time (the clock of the entries' timestamps) at which the client believes its lease
-    /// expires.
+    /// The log time at which the client believes its lease expires.
     lease_expiry: LogTime,
     has_resigned: bool,
 }

@@ -21,8 +21,8 @@
 //!   order.
 //! - *etcd*: so do the responses to etcd requests, including reads at past revisions, and polls
 //!   return exactly the changes in the log.
-//! - *Gates*: the replies and messages that Redis clients receive from gates (`raft-gate` proxies)
-//!   reflect each write once, in real-time order.
+//! - *Gates*: the replies and messages that Redis clients receive from gates reflect each write
+//!   once, in real-time order.
 //!
 //! A write with an unknown outcome may take effect at any time after its call, or never.
 

@@ -1,6 +1,5 @@
-//! Extracts the write and read records that the checks work on from a history (the recorded client
-//! calls and their responses). Retries of a write are merged by sequence number, and range reads
-//! are expanded into one observation per key.
+//! Extracts the write and read records that the checks work on from a history. Retries of a write
+//! are merged by sequence number, and range reads are expanded into one observation per key.
 
 use std::collections::BTreeMap;
 

@@ -20,7 +20,7 @@ use super::redis_model::RedisModel;
 /// The string key that workers increment both in batches and with plain writes.
 pub(crate) const SHARED_COUNTER_KEY: &str = "ws";
 
-/// The name prefix of the sessions that gates (Redis/etcd proxies) open.
+/// The name prefix of the sessions that gates open.
 const GATE_SESSION_PREFIX: &[u8] = b"gate-";
 
 /// The maximum number of characters of a reply to include in a violation message.

@@ -18,7 +18,7 @@ use raft_state::kv::MapKind;
 #[derive(Clone, Debug, Default)]
 pub(super) struct RedisModel {
     keys: BTreeMap<Bytes, ModelValue>,
-    /// The entry that is being replayed, and its log time (the timestamp by which keys expire).
+    /// The entry that is being replayed, and its log time.
     index: Index,
     log_time: LogTime,
 }
@@ -112,8 +112,8 @@ impl RedisModel {
                 value.expires_at = Some(expiry);
                 Reply::Integer(1)
             }
-            // A gate (the Redis proxy) implements `WATCH` with this read, and later sends both
-            // numbers with the transaction.
+            // A gate implements `WATCH` with this read, and later sends both numbers with the
+            // transaction.
             b"RAFT.WATCH" => {
                 let (mod_index, expires_at) = self.watch_state(key);
                 let numbers = [mod_index.0, expires_at.0];

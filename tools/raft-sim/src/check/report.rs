@@ -4,8 +4,7 @@ use std::fmt;
 
 use super::values::QuotedBytes;
 
-/// The result of checking whether a correct store could have produced a history: the clients'
-/// recorded calls and their responses.
+/// The result of checking whether a correct store could have produced a history.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[must_use]
 pub struct CheckReport {

@@ -1,7 +1,5 @@
-//! The `explore` command, which model-checks a small cluster of consensus cores (the Raft state
-//! machines, without I/O), and the `script` command, which replays its traces.
-//!
-//! A *scope* defines the initial cluster, and limits the events that the model checker tries.
+//! The `explore` command, which model-checks a small cluster of consensus cores, and the `script`
+//! command, which replays its traces.
 
 use std::fs;
 use std::path::Path;

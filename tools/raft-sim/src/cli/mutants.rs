@@ -1,5 +1,4 @@
-//! The `mutants` command, which tests whether the simulator kills (detects) each *mutant*: a known
-//! bug that a patch injects into the production code.
+//! The `mutants` command, which tests whether the simulator kills each mutant.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -29,8 +29,7 @@ struct SweepSummary {
     commit_count: u64,
     completed_calls: u64,
     cpu_ms: u64,
-    /// For each marker (a counter of a rare state): how often it was reached, and in how many
-    /// seeds.
+    /// For each coverage marker: how often it was reached, and in how many seeds.
     markers: BTreeMap<String, (u64, u64)>,
     /// Each failing seed with its violation.
     violations: Vec<(u64, String)>,
@@ -177,8 +176,8 @@ impl SweepSummary {
             + &rerun_command("replay", self.violations[0].0, &override_args)
     }
 
-    /// Returns the mutants (deliberate bugs) that need a rare state, each with its marker and the
-    /// number of seeds that reached the marker. Only these seeds can kill the mutant.
+    /// Returns the mutants that need a rare state, each with its marker and the number of seeds
+    /// that reached the marker. Only these seeds can kill the mutant.
     fn mutant_coverage(&self) -> impl Iterator<Item = (&'static str, &'static str, u64)> {
         required_markers().map(|(mutant, marker)| {
             (mutant, marker, self.markers.get(marker).map_or(0, |counts| counts.1))

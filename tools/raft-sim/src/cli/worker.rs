@@ -21,7 +21,7 @@ pub(super) struct SeedReport {
     pub(super) completed_calls: u64,
     /// The number of checks that reached their step limit.
     pub(super) undecided: usize,
-    /// How often each marker (a counter of a rare state) was reached.
+    /// How often each coverage marker was reached.
     pub(super) markers: BTreeMap<String, u64>,
     /// The violation that was found, if any.
     pub(super) violation: Option<String>,

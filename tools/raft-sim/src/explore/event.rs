@@ -77,7 +77,7 @@ pub(super) enum DeliveryMode {
     Reordered,
 }
 
-/// The kinds of events whose number is limited by the *scope*, the bounds of a search.
+/// The kinds of events whose number is limited by the scope.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum LimitKind {
     Loss,

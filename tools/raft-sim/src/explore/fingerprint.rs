@@ -1,10 +1,10 @@
 //! Hashes node states and messages so that those whose future behaviour is the same get the same
 //! fingerprint.
 //!
-//! The hash is computed from the `Debug` output of the core (the Raft state machine), which names
-//! every field of its state, so new fields are covered without a change here. The fields in
-//! [`ALWAYS_IGNORED_FIELDS`] are skipped by name, so that list and the ones below it must follow
-//! any rename. Times are hashed relative to the current time.
+//! The hash is computed from the `Debug` output of the core, which names every field of its state,
+//! so new fields are covered without a change here. The fields in [`ALWAYS_IGNORED_FIELDS`] are
+//! skipped by name, so that list and the ones below it must follow any rename. Times are hashed
+//! relative to the current time.
 
 use std::fmt::Write;
 use std::iter::Peekable;
@@ -16,9 +16,9 @@ use raft_model::{AppendEntries, Hash128, LogId, Message, MessageBody, Time};
 use super::scope::Scope;
 use crate::script::{PendingWrite, ScriptDisk, ScriptHost, StoredEntry};
 
-/// Fields of the core and of messages that affect only log time (the timestamps in entries),
-/// logging, and the sequence numbers of later writes and reads. A snapshot transfer's `window` keeps
-/// its size, because no node of a scope advertises a limit.
+/// Fields of the core and of messages that affect only log time, logging, and the sequence numbers
+/// of later writes and reads. A snapshot transfer's `window` keeps its size, because no node of a
+/// scope advertises a limit.
 const ALWAYS_IGNORED_FIELDS: &[&str] = &[
     "clock",
     "config",
@@ -49,8 +49,7 @@ const READ_FIELDS: &[&str] = &["round"];
 /// Fields that only matter if time passes while a node is the leader.
 const HEARTBEAT_FIELDS: &[&str] = &["last_advanced_at"];
 
-/// Returns the names of the fields that have no effect in this scope (the initial cluster and the
-/// event limits of a model checker run).
+/// Returns the names of the fields that have no effect in this scope.
 pub(super) fn ignored_fields(scope: &Scope) -> Vec<&'static str> {
     let has_changes = scope.max_membership_changes > 0 || scope.setup.contains("members");
     let has_changes = has_changes || scope.max_transfers > 0 || scope.max_stalls > 0;

@@ -1,10 +1,9 @@
 //! A model checker that explores every state that a small cluster of consensus cores can reach.
 //!
-//! The nodes are the same as in [scripts](crate::script): the real core (the Raft state machine),
-//! with a disk and a network that are plain data. Instead of choosing the next event at random, the
-//! model checker tries every possible event, and visits each state once. So the search is
-//! exhaustive within a [`Scope`], which defines the initial cluster and limits the number of
-//! events.
+//! The nodes are the same as in [scripts](crate::script): the real core, with a disk and a network
+//! that are plain data. Instead of choosing the next event at random, the model checker tries every
+//! possible event, and visits each state once. So the search is exhaustive within a [`Scope`],
+//! which defines the initial cluster and limits the number of events.
 
 mod event;
 mod fingerprint;

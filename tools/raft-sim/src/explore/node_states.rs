@@ -1,11 +1,9 @@
 //! Interns the states that individual nodes reach in the model checker, and caches the transitions
-//! between them. A `ScriptHost` is one node with its disk and pending I/O. A *packet* is a
-//! non-empty list of messages with the same sender and recipient that arrive together.
+//! between them. A `ScriptHost` is one node with its disk and pending I/O.
 //!
-//! A step of the cluster changes one node, and the behaviour of that node's core (its Raft state
-//! machine) depends on no other node. So the core runs once per node state and event, no matter how
-//! many cluster states contain that node state. The invariants of a single node are checked during
-//! that run.
+//! A step of the cluster changes one node, and the behaviour of that node's core depends on no
+//! other node. So the core runs once per node state and event, no matter how many cluster states
+//! contain that node state. The invariants of a single node are checked during that run.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;

@@ -1,7 +1,4 @@
 //! Converts a trace of the model checker into a script that `raft-sim script` can replay.
-//!
-//! A *packet* is a group of messages from one node to another that arrive together. A *scope* is
-//! the initial cluster and the event limits of an exploration.
 
 use raft_model::Message;
 

@@ -1,8 +1,7 @@
-//! Evaluates mutants (deliberate bugs) with a simulator build that contains all of them, each
-//! behind a runtime switch.
+//! Evaluates mutants with a simulator build that contains all of them, each behind a runtime
+//! switch.
 //!
-//! A mutant can be killed by a *sweep*, which simulates a range of seeds, or by a *scope*, a small
-//! cluster that the model checker explores exhaustively.
+//! A mutant can be killed by a sweep of seeds, or by a scope of the model checker.
 
 use std::fs;
 use std::ops::Range;

@@ -1,5 +1,4 @@
-//! Evaluates mutants (deliberate bugs) of the consensus core by model-checking small clusters. Each
-//! cluster, with its limits on events, is a *scope*.
+//! Evaluates mutants of the consensus core by model-checking small clusters.
 
 use serde_json::Value;
 

@@ -1,6 +1,5 @@
-//! Updates the patches that define mutants (deliberate bugs) after the source has changed. The
-//! lines around a mutant may have been reworded, and its code may have moved within the file or to
-//! another file.
+//! Updates the patches that define mutants after the source has changed. The lines around a mutant
+//! may have been reworded, and its code may have moved within the file or to another file.
 
 use std::collections::BTreeMap;
 use std::fs;

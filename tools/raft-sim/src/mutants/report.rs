@@ -1,6 +1,5 @@
-//! Formats the results of mutation testing as text and as JSON. A *mutant* is a patch that
-//! introduces a bug. It is *killed* if a simulation seed or a model checker scope exposes the bug;
-//! the output calls that "found".
+//! Formats the results of mutation testing as text and as JSON. The output calls a killed mutant
+//! "found".
 
 use std::time::Duration;
 

@@ -1,5 +1,4 @@
-//! The rare states that a simulation must reach before certain mutants (deliberate bugs) have any
-//! effect.
+//! The rare states that a simulation must reach before certain mutants have any effect.
 
 /// Pairs of a mutant's patch name and the marker (coverage counter) of the node or disk state that
 /// triggers the mutant. A seed that doesn't reach the marker can't kill it.

@@ -1,5 +1,5 @@
-//! Merges all mutants (patches with deliberate bugs) into one source tree, each behind a runtime
-//! switch, so that one build serves them all.
+//! Merges all mutants into one source tree, each behind a runtime switch, so that one build serves
+//! them all.
 //!
 //! A patched function gets both bodies: `if is_mutant_enabled(7) { patched } else { original }`.
 //! The technique is known as *mutant schemata*. It limits a patch to changing function bodies and

@@ -1,5 +1,5 @@
-//! An in-memory copy of the source tree, into which the mutants (patches with deliberate bugs) are
-//! inserted, each behind a runtime switch. See `switch.rs`.
+//! An in-memory copy of the source tree, into which the mutants are inserted, each behind a runtime
+//! switch. See `switch.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

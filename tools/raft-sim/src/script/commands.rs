@@ -392,10 +392,9 @@ impl ScriptRunner {
         self.handle_input(args.node_id(), Input::FillVacancy { token, member: joiner, address });
     }
 
-    /// `members 1 voters=1,2,4 [learners=5] [expect=7] [life=3:13]
-    /// [address=4:host4:9]`: requests a membership change from node 1. `life` sets a node's
-    /// incarnation (the id of its data directory). `expect` defaults to the index of the current
-    /// configuration.
+    /// `members 1 voters=1,2,4 [learners=5] [expect=7] [life=3:13] [address=4:host4:9]`: requests a
+    /// membership change from node 1. `life` sets a node's incarnation. `expect` defaults to the
+    /// index of the current configuration.
     fn change_membership(&mut self, args: &CommandArgs<'_>) {
         let id = args.node_id();
         let option = |name| args.named.get(name).copied().unwrap_or_default();

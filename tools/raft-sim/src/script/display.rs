@@ -274,7 +274,7 @@ pub(crate) fn role_name(role: RoleKind) -> &'static str {
     }
 }
 
-/// Formats the members and their roles. `?` marks a vacancy: a member that hasn't joined yet.
+/// Formats the members and their roles. `?` marks a vacancy.
 pub(crate) fn format_configuration(configuration: &Configuration) -> String {
     let members = configuration.members().iter().map(|info| {
         let vacant_suffix = if info.incarnation.is_none() { "?" } else { "" };
@@ -306,8 +306,8 @@ pub(crate) fn format_configuration(configuration: &Configuration) -> String {
     format!("({}){removed}", members.collect::<Vec<_>>().join(", "))
 }
 
-/// Formats a node's incarnation (the id of its data directory) as a suffix. The suffix is empty for
-/// the first incarnation, which in scripts equals the node id.
+/// Formats a node's incarnation as a suffix. The suffix is empty for the first incarnation, which
+/// in scripts equals the node id.
 fn format_incarnation(id: u16, incarnation: Option<Incarnation>) -> String {
     let later_incarnation = incarnation.filter(|incarnation| incarnation.0 != id.into());
     later_incarnation.map_or(String::new(), |incarnation| format!("'{}", incarnation.0))

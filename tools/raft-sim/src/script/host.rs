@@ -1,5 +1,5 @@
-//! A node under test: a core (the Raft state machine) and a minimal host that processes its
-//! outputs. The disk and the network are in-memory data.
+//! A node under test: a core and a minimal host that processes its outputs. The disk and the
+//! network are in-memory data.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -515,7 +515,7 @@ pub fn encode_configuration(configuration: &Configuration) -> Vec<u8> {
     payload
 }
 
-/// Returns member `id` with its first incarnation (data directory id), which equals `id`.
+/// Returns member `id` with its first incarnation, which equals `id`.
 pub fn member(id: u16) -> Member {
     Member { id: NodeId::new(id).expect("ids begin at 1"), incarnation: Incarnation(id.into()) }
 }

@@ -1,5 +1,4 @@
-//! Clusters of bare cores (Raft state machines without a server around them), driven by text
-//! scripts.
+//! Clusters of bare cores, driven by text scripts.
 //!
 //! A [`ScriptHost`] processes the outputs of its core on an in-memory disk and network. Nothing
 //! happens by itself: the caller decides when a message arrives, a write completes or time passes.

@@ -165,8 +165,7 @@ pub struct Summary {
     pub crashes: u64,
     /// How many of these crashes lost writes to the state machine's files.
     pub lossy_crashes: u64,
-    /// How often an on-disk state machine resumed from its bookmark, the position in the log that
-    /// it stores with its state.
+    /// How often an on-disk state machine resumed from its bookmark.
     pub resumes: u64,
     /// How often links between nodes were cut.
     pub partitions: u64,

@@ -39,7 +39,7 @@ pub(crate) enum SimEvent {
     ClientTimer { client: usize, timer_generation: u64 },
     /// A dispatcher's timer fires, unless it has been reset since.
     DispatcherTimer { index: usize, timer_generation: u64 },
-    /// The timer of a gate (a Redis proxy) and its clients fires, unless it has been reset since.
+    /// The timer of a gate and its clients fires, unless it has been reset since.
     GateTimer { index: usize, timer_generation: u64 },
     /// The timer of a source of load fires, unless it has been reset since.
     LoadTimer { index: usize, timer_generation: u64 },

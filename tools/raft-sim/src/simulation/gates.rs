@@ -1,6 +1,5 @@
-//! Simulated gates (Redis proxies). They run the real code of `raft-gate` and reach the nodes over
-//! the simulated network. Their clients ([`client`]) pass bytes to them directly, without a
-//! network.
+//! Simulated gates. They run the real code of `raft-gate` and reach the nodes over the simulated
+//! network. Their clients ([`client`]) pass bytes to them directly, without a network.
 //!
 //! A gate does all its work in event loop iterations:
 //!

@@ -2,9 +2,7 @@
 //! them, clients, and faults. A single seed determines the entire run.
 //!
 //! A `host_id` is an index into the list of hosts. Times of type `u64` are nanoseconds of simulated
-//! time, unless their name has another unit. A *marker* is a coverage counter for a rare state. A
-//! *gate* is the Redis proxy `raft-gate`. The log *forks* if nodes commit different entries at one
-//! index, which a copy of a data directory can cause.
+//! time, unless their name has another unit. A *marker* is a coverage counter for a rare state.
 
 #[cfg(feature = "store")]
 mod archives;

@@ -1,5 +1,4 @@
-//! A stub that replaces `gates.rs` without the `store` feature, where simulations have no gates
-//! (Redis proxies).
+//! A stub that replaces `gates.rs` without the `store` feature, where simulations have no gates.
 
 use super::overload::LoadSource;
 use super::scenario::OverloadPlan;

@@ -255,7 +255,7 @@ impl Simulation {
     }
 
     /// Whether a host must have the same state as the rest of the cluster at the end. That includes
-    /// a host with a *vacancy*: a place in the configuration that no data directory has taken yet.
+    /// a host with a vacancy.
     fn must_converge(&self, host_id: usize) -> bool {
         let host = &self.hosts[host_id];
         !host.is_retired() && (self.is_member(host_id) || self.has_vacancy_for(host_id))
@@ -285,7 +285,7 @@ impl Simulation {
     }
 
     /// Records the final contents of the store, and checks against them the responses that the
-    /// Redis and etcd workers and the clients of the gates (Redis proxies) have received.
+    /// Redis and etcd workers and the clients of the gates have received.
     #[cfg(feature = "store")]
     fn check_store(&mut self) -> Result<(), String> {
         let Some(driver) = self.member_drivers().next() else { return Ok(()) };

@@ -1,6 +1,5 @@
 //! The dense HyperLogLog encoding, with 6 bits per register. Each three-byte *group* is a
-//! little-endian number that holds four registers, the first in its lowest bits. The value of a
-//! register is its *rank*.
+//! little-endian number that holds four registers, the first in its lowest bits.
 
 use super::hash::REGISTER_COUNT;
 

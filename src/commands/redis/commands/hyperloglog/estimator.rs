@@ -6,8 +6,8 @@ use std::f64::consts::LOG2_E;
 
 use super::hash::{MAX_RANK, REGISTER_COUNT};
 
-/// The number of registers with each rank (register value). Only a corrupt sketch has ranks above
-/// [`MAX_RANK`]; the estimate ignores them.
+/// The number of registers with each rank. Only a corrupt sketch has ranks above [`MAX_RANK`]; the
+/// estimate ignores them.
 pub(super) type RankHistogram = [u32; 64];
 
 pub(super) const EMPTY_HISTOGRAM: RankHistogram = [0; 64];

@@ -1,5 +1,4 @@
-//! The format in which Redis stores a HyperLogLog (a *sketch*) in a string. The value of a register
-//! is its *rank*.
+//! The format in which Redis stores a HyperLogLog (a *sketch*) in a string.
 //!
 //! | Bytes | Content |
 //! |---|---|

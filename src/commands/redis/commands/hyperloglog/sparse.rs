@@ -1,5 +1,5 @@
 //! The sparse HyperLogLog encoding. The *body* of the value, after its header, is a sequence of
-//! *runs* of registers with the same rank (register value).
+//! *runs* of registers with the same rank.
 //!
 //! | Bits | Rank | Registers |
 //! |---|---|---|

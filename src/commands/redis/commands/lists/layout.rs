@@ -38,8 +38,7 @@ const MAX_POSITION_DEPTH: usize = 16;
 const MAX_SECTION_HEIGHT: usize = 14;
 const MAX_RENUMBERED_BYTES: usize = 1 << 20;
 
-/// The cost of finding both ends of a `ListSection` in the map, in *steps*, the unit of a command's
-/// work budget.
+/// The cost of finding both ends of a `ListSection` in the map, in steps.
 const SECTION_STEPS: usize = 8;
 
 fn encode_position(position: &[i64]) -> Vec<u8> {

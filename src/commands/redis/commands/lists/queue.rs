@@ -65,7 +65,7 @@ fn push(
     Ok(Reply::count(len))
 }
 
-/// Returns the rank (index from the front) of an element pushed onto a list of `len` elements.
+/// Returns the rank of an element pushed onto a list of `len` elements.
 const fn rank_for_push(end: CollectionEnd, len: usize) -> usize {
     match end {
         CollectionEnd::Front => 0,

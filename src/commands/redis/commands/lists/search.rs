@@ -26,8 +26,7 @@ struct ListSearch<'a> {
 }
 
 impl ListSearch<'_> {
-    /// Returns the ranks (indexes from the front) of the matches, in the order in which they were
-    /// found.
+    /// Returns the ranks of the matches, in the order in which they were found.
     fn find_matches(&self, keyspace: &Keyspace<'_>, list: Map<'_>) -> Result<Vec<usize>> {
         let ranks = self.from.ranks(self.max_comparisons, list.len());
         let elements = self.from.iterate(list.range(ranks.clone()));

@@ -50,7 +50,7 @@ pub(super) enum ConsumerActivity {
 }
 
 /// Returns the milliseconds elapsed since the wall-clock time `since`. The result is clamped to 0,
-/// because `since` may come from another gate (proxy) whose clock is ahead.
+/// because `since` may come from another gate whose clock is ahead.
 pub(super) fn elapsed_ms(keyspace: &Keyspace<'_>, since: i64) -> i64 {
     (keyspace.batch.wall_clock_ms - since).max(0)
 }

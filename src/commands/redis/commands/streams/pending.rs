@@ -1,5 +1,4 @@
-//! `XACK` and `XPENDING`. An entry is *pending* from its delivery to a consumer until it is
-//! acknowledged.
+//! `XACK` and `XPENDING`.
 
 use super::group::{ConsumerGroup, OwnerFilter, elapsed_ms, open_group};
 use super::id::StreamId;

@@ -1,8 +1,8 @@
 //! `XREAD` and `XREADGROUP`.
 //!
 //! With `BLOCK`, a request that finds no entries blocks its client. When one of its keys changes,
-//! the gate (the `raft-gate` proxy) sends the command in [`WaitCondition::retry_command`]: the same
-//! request, with `$` and `+` replaced by the ids that they resolved to.
+//! the gate sends the command in [`WaitCondition::retry_command`]: the same request, with `$` and
+//! `+` replaced by the ids that they resolved to.
 
 use std::time::Duration;
 

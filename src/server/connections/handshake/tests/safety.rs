@@ -2,7 +2,7 @@
 //! rejections can make a node exit.
 //!
 //! A peer that has lost acknowledged state is rejected as `REGRESSED`, or as `OUTDATED` while its
-//! hello may only have been delayed. The *boot* count is the number of starts on a data directory.
+//! hello may only have been delayed.
 
 use std::time::Duration;
 

@@ -1,5 +1,4 @@
-//! Tests each of the checks that validate a hello, the first message on a connection. The
-//! `handshake` module defines *incarnation*, *boot*, *start number* and *epoch*.
+//! Tests each of the checks that validate a hello.
 
 use raft_model::{Incarnation, MemberInfo, MemberRole, PeerMatch};
 
@@ -17,7 +16,7 @@ fn handshaker(node_id: u16) -> Handshaker {
     new_handshaker(member(node_id, 100), 1)
 }
 
-/// Nodes 1 and 2 with incarnation 100, and a vacancy (a slot without an incarnation) for node 3.
+/// Nodes 1 and 2 with incarnation 100, and a vacancy for node 3.
 fn members() -> Configuration {
     let member = |node_id, incarnation: Option<u128>| MemberInfo {
         id: NodeId::new(node_id).unwrap(),

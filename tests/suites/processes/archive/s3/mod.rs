@@ -1,5 +1,4 @@
-//! Tests of an archive (a continuous backup) in an S3 bucket, as described in
-//! docs/guide/how-to/object-stores.md.
+//! Tests of an archive in an S3 bucket, as described in docs/guide/how-to/object-stores.md.
 
 mod connections;
 mod credentials;

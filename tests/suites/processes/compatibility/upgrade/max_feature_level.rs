@@ -1,5 +1,5 @@
-//! Tests of `MaxFeatureLevel`, which caps the cluster's feature level (the version of its command
-//! set) so that a downgrade stays possible.
+//! Tests of `MaxFeatureLevel`, which caps the cluster's feature level so that a downgrade stays
+//! possible.
 
 use raft_state::kv::FEATURE_LEVEL;
 use raft_test_cluster::harness::{

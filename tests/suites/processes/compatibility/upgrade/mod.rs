@@ -1,8 +1,7 @@
 //! Tests of rolling upgrades from each past release, while clients of both versions use the
-//! cluster. `gate/compatibility.rs` does the same with users and the `raft-gate` proxy.
+//! cluster. `gate/compatibility.rs` does the same with users and the gate.
 //!
-//! The cluster's *feature level* determines which commands it accepts. It rises only when all nodes
-//! support the higher level.
+//! The cluster's feature level rises only when all nodes support the higher level.
 
 pub(crate) mod interfaces;
 mod max_feature_level;

@@ -1,5 +1,5 @@
 //! Tests that migrate data from a real Redis server into a cluster and back. They read the imported
-//! data through a gate (`raft-gate`, the Redis proxy).
+//! data through a gate.
 
 mod data;
 mod sources;

@@ -1,4 +1,4 @@
-//! Downloads, decrypts and verifies a full backup (a snapshot stored in the archive).
+//! Downloads, decrypts and verifies a full backup.
 
 use std::fs::File;
 use std::io::{self, Read, Write};

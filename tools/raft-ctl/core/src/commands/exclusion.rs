@@ -39,8 +39,7 @@ impl QueriedNode {
         else {
             return false;
         };
-        // A history is the hash of a cluster's bootstrap entry. It distinguishes clusters that have
-        // the same id.
+        // The history distinguishes clusters that have the same id.
         let histories = self.info.history.zip(other.info.history);
         left.cluster != right.cluster || histories.is_some_and(|(left, right)| left != right)
     }

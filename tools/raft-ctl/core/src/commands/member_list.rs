@@ -10,8 +10,7 @@ pub fn format_members(members: &[MemberInfo]) -> String {
             MemberRole::Voter => String::new(),
             other => format!(" {}", member_role_name(other)),
         };
-        // A member has no incarnation (the random id of its data directory) until its node has
-        // joined.
+        // A member has no incarnation until its node has joined.
         let absent = if member.incarnation.is_none() { " absent" } else { "" };
         format!("{} {}{role}{absent}", member.id, member.address)
     };

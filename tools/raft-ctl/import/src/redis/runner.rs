@@ -1,7 +1,7 @@
 //! Executes Redis commands on the cluster, in order and exactly once.
 //!
 //! A [`Call`] is one command, or all commands of a transaction. Calls are queued and sent to the
-//! leader as a [`Batch`], in the same way as the `raft-gate` proxy sends them.
+//! leader as a [`Batch`], in the same way as the gate sends them.
 
 use std::time::Instant;
 

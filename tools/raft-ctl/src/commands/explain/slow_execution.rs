@@ -26,7 +26,7 @@ struct SlowExecutionSeries<'a> {
     leader: u16,
     term: u64,
     span: TimeSpan,
-    /// How long the executor, the thread that runs these calls, was busy within `span`.
+    /// How long the executor was busy within `span`.
     busy_millis: i64,
     /// The longest run of each script in milliseconds, by the script's digest.
     longest_runs: BTreeMap<&'a str, i64>,

@@ -1,5 +1,5 @@
 //! Queries the identity of a new node, and checks that it can join the cluster. The identity
-//! consists of the node id and the *incarnation*, the random id of the node's data directory.
+//! consists of the node id and the incarnation.
 
 use std::thread;
 use std::time::{Duration, Instant};

@@ -19,8 +19,7 @@ use super::wait::{describe_progress, replication_progress};
 const COLUMNS: &[&str] =
     &["NODE", "LABEL", "ADDRESS", "STANDING", "STATE", ">BEHIND", "INCARNATION"];
 
-/// How many hex digits of an incarnation, the random id of a member's data directory, are
-/// displayed.
+/// How many hex digits of an incarnation are displayed.
 const INCARNATION_DIGITS: usize = 8;
 
 #[derive(Serialize)]

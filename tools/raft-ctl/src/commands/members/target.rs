@@ -189,8 +189,7 @@ impl<'a> TargetMembership<'a> {
         Ok(())
     }
 
-    /// Adds a member, or overwrites the one with the same node id and incarnation (the id of its
-    /// data directory).
+    /// Adds a member, or overwrites the one with the same node id and incarnation.
     fn upsert(&mut self, member: MemberInfo) {
         self.members
             .retain(|other| (other.id, other.incarnation) != (member.id, member.incarnation));

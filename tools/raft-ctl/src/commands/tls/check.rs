@@ -1,5 +1,4 @@
-//! Validates certificates by loading them with the same code as nodes, clients and gates
-//! (`raft-gate` proxies).
+//! Validates certificates by loading them with the same code as nodes, clients and gates.
 //!
 //! Each node, user and gate has a *leaf* certificate with its own key. All of them use the *shared*
 //! files: ca.pem with the certificate authorities (CAs), and revoked.pem. The result has a row for

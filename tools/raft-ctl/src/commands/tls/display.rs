@@ -74,8 +74,7 @@ impl CertificateJson {
             (Some(id), ..) => format!("node {id}"),
             (_, Some(user), _) => format!("user {user}"),
             _ if self.is_ca => "CA".to_owned(),
-            // A name that doesn't follow the cluster's naming scheme is the host of a `raft-gate`
-            // proxy.
+            // A name that doesn't follow the cluster's naming scheme is the host of a gate.
             (.., Some(host)) if host.parse::<CertificateName>().is_err() => format!("gate {host}"),
             _ => "-".to_owned(),
         };

@@ -1,5 +1,4 @@
-//! `tls issue`: issues certificates for additional nodes and users, and for gates (`raft-gate`
-//! proxies).
+//! `tls issue`: issues certificates for additional nodes and users, and for gates.
 
 use std::time::Duration;
 

@@ -65,7 +65,7 @@ struct ClusterPki {
     directory: TlsDirectory,
     config: Config,
     settings: TlsConfig,
-    /// The paths of the certificate and the key of the `raft-gate` proxy, from `[Gate]`.
+    /// The paths of the certificate and the key of the gate, from `[Gate]`.
     gate_files: Option<(PathBuf, PathBuf)>,
 }
 

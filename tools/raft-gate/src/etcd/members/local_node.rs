@@ -1,8 +1,8 @@
 //! Finds the *local node*, the node on the gate's host, and checks its health.
 //!
-//! etcd clients treat the gates (the instances of this proxy) as the members of the cluster. An
-//! operator who waits for a member to become healthy before restarting the next host really needs
-//! to wait for the node on that host.
+//! etcd clients treat the gates as the members of the cluster. An operator who waits for a member
+//! to become healthy before restarting the next host really needs to wait for the node on that
+//! host.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::{Mutex, PoisonError};

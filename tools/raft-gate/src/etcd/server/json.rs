@@ -89,8 +89,8 @@ pub(super) fn encode_streamed(message: &impl JsonCodec) -> Vec<u8> {
 }
 
 /// The gRPC code that a JSON client gets for an error. Every transient error is `Unavailable`, even
-/// where etcd uses another code. Patroni (a PostgreSQL failover manager) then retries or fails over
-/// to another gate; after other errors, its primary gives up.
+/// where etcd uses another code. Patroni then retries or fails over to another gate; after other
+/// errors, its primary gives up.
 fn grpc_code(error: &EtcdError) -> Code {
     if [NO_SPACE, TOO_MANY_REQUESTS].contains(error) { Code::Unavailable } else { error.code }
 }

@@ -392,8 +392,8 @@ async fn handle_watch(CallParts { call, mut requests, responder }: CallParts) ->
     drop(time_limit);
     // Without a leader, the first message doesn't arrive. Whether the head may be sent before it
     // depends on the client. A client without a start revision treats the head as the start of its
-    // watch, so the head must wait. Patroni (a PostgreSQL failover manager) has a start revision,
-    // and can't abandon a watch until it has received the head.
+    // watch, so the head must wait. Patroni has a start revision, and can't abandon a watch until
+    // it has received the head.
     let has_revision =
         first_request.create_request.as_ref().is_some_and(|create| create.start_revision != 0);
     let may_send_head_early = has_revision && !call.requires_leader;

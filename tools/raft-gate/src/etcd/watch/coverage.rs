@@ -1,5 +1,5 @@
-//! A *feed* serves all etcd watches of one user by polling the leader for changes. This file tracks
-//! its *coverage*: which keys the shared poll requests, and whether it requests previous values.
+//! This file tracks a feed's *coverage*: which keys the shared poll requests, and whether it
+//! requests previous values.
 //!
 //! The poll requests all keys that have the same first byte as a watched key. That set rarely
 //! changes, and keeps most writes by other applications away from the gate.

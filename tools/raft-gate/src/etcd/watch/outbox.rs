@@ -1,9 +1,9 @@
 //! The messages queued for the client of a watch stream, and the limits on their memory.
 //!
-//! The feed, which distributes a user's events, pushes messages into the stream's *outbox*. The
-//! stream's *reader* takes all of them at once, and converts them to responses as the client reads.
-//! A full outbox applies back-pressure: the feed sends it no events, so its watches fall behind,
-//! and the stream's *request task* handles no further requests.
+//! The feed pushes messages into the stream's *outbox*. The stream's *reader* takes all of them at
+//! once, and converts them to responses as the client reads. A full outbox applies back-pressure:
+//! the feed sends it no events, so its watches fall behind, and the stream's *request task* handles
+//! no further requests.
 //!
 //! An outbox is full when it reaches its own limit, or when the *backlog*, the total size of all
 //! outboxes in the gate, reaches its limit.

@@ -1,5 +1,5 @@
-//! The client-facing end of an etcd watch stream. The *feed*, which serves all watches of one user,
-//! queues messages in the stream's *outbox*; the reader converts them to responses.
+//! The client-facing end of an etcd watch stream. The feed queues messages in the stream's outbox;
+//! the reader converts them to responses.
 
 use std::task::{Context, Poll, ready};
 

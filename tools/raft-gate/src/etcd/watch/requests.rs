@@ -4,8 +4,8 @@
 //!    capacity.
 //! 2. It sends their *checks* to the cluster concurrently. A check is a read that returns the
 //!    current revision. For a new watch it also proves that the user may read the keys.
-//! 3. It passes the requests in order to the *feed*, which holds the user's watches, each with the
-//!    revision of its check. The feed puts the responses into the outbox.
+//! 3. It passes the requests in order to the feed, each with the revision of its check. The feed
+//!    puts the responses into the outbox.
 //! 4. If a check fails with a transient error, the task backs off, and retries from that request
 //!    on.
 

@@ -1,10 +1,10 @@
 //! The task that sends a feed's requests to the cluster. It does the I/O and reads the clock; the
 //! feed makes all decisions.
 //!
-//! A *feed* holds the watches of one user. Its worker starts with the user's first watch stream,
-//! runs the feed's *jobs* concurrently, and returns each result to the feed. A job either *polls*
-//! the cluster for changes, or checks that the user may read some key ranges. When the feed has no
-//! streams left, the worker removes it from the gate (this proxy) and exits.
+//! A feed's worker starts with the user's first watch stream, runs the feed's jobs concurrently,
+//! and returns each result to the feed. A job either *polls* the cluster for changes, or checks
+//! that the user may read some key ranges. When the feed has no streams left, the worker removes it
+//! from the gate and exits.
 
 use std::future::poll_fn;
 use std::task::Poll;

@@ -1,6 +1,5 @@
-//! The sans-I/O state machine with which the *gate*, the cluster's proxy, serves Redis clients. It
-//! has no sockets or clocks: it parses client requests and produces a [`WorkItem`] for each request
-//! to the cluster.
+//! The sans-I/O state machine with which the gate serves Redis clients. It has no sockets or
+//! clocks: it parses client requests and produces a [`WorkItem`] for each request to the cluster.
 //!
 //! The event loop drives a command through these steps:
 //!

@@ -286,8 +286,7 @@ impl Gate {
         }
     }
 
-    /// Adds a command to a *direct* batch: a store transaction that the commands of many clients
-    /// share.
+    /// Adds a command to a direct batch.
     fn start_direct(
         &mut self,
         slot: usize,

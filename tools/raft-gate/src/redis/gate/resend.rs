@@ -1,13 +1,13 @@
 //! Resends the commands of a batch that the cluster rejected or only partly executed. Called by the
 //! response handler.
 //!
-//! A *direct* batch is a single store transaction, so if the cluster rejects one command, it
-//! rejects them all. The commands are then resent as calls, which the leader checks individually.
-//! The rejected client's next writes are sent as calls from the start, so that they cost nobody a
+//! A direct batch is a single store transaction, so if the cluster rejects one command, it rejects
+//! them all. The commands are then resent as calls, which the leader checks individually. The
+//! rejected client's next writes are sent as calls from the start, so that they cost nobody a
 //! second round trip.
 //!
-//! Any other batch consists of *calls*, Redis commands that the leader executes. The leader may
-//! stop partway, for example when the replies are large. The remaining calls are then resent.
+//! Any other batch consists of calls. The leader may stop partway, for example when the replies are
+//! large. The remaining calls are then resent.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,10 +1,9 @@
 //! Converts the cluster's response to a batch into replies to the batch's clients.
 //!
-//! The event loop calls [`Gate::handle_response`]. A *direct* batch is a store transaction, and
-//! gets one response per step. Any other batch consists of *calls*, Redis commands that the leader
-//! executes, and gets one outcome per call. If the batch fails, its commands get an error. Replies
-//! are sent through `Clients::finish_command`. The reply to a call first passes through
-//! `finish_call`, which may retry or continue the command instead.
+//! The event loop calls [`Gate::handle_response`]. A direct batch gets one response per step. Any
+//! other batch consists of calls, and gets one outcome per call. If the batch fails, its commands
+//! get an error. Replies are sent through `Clients::finish_command`. The reply to a call first
+//! passes through `finish_call`, which may retry or continue the command instead.
 //!
 //! *Invalidations* are the messages of `CLIENT TRACKING` that evict keys from client-side caches;
 //! see `caches`.

@@ -101,8 +101,8 @@ pub(super) enum RequestPurpose {
     FindLeader,
     /// Reads that node's status, for the feature level.
     ReadLevel,
-    /// Reads the cluster's log time (the replicated clock). A session is identified by its name and
-    /// the log time of its opening.
+    /// Reads the cluster's log time. A session is identified by its name and the log time of its
+    /// opening.
     ReadLogTime,
     /// Opens this session, which then becomes the connection's own.
     OpenSession(Session),
@@ -490,8 +490,7 @@ impl<T: Io> Upstream<T> {
 }
 
 /// Builds the request for a write batch, with the next sequence number from `sequencer`. A direct
-/// batch is a store transaction. Any other batch consists of *calls*: Redis commands that the
-/// leader executes.
+/// batch is a store transaction. Any other batch consists of calls.
 fn build_write_request(
     batch: &Batch,
     sequencer: &mut Sequencer,

@@ -1,9 +1,6 @@
 //! The I/O dependencies of the gate's connections to the cluster: sockets, time, randomness, and a
 //! *leader probe*, which finds a new leader while the current one is silent. The gate binary
 //! provides real implementations, and the simulator provides its own.
-//!
-//! An *upstream* connection carries batches of commands. A *link* registers blocked and subscribed
-//! clients with the leader.
 
 use std::io::{Read, Write};
 use std::sync::Arc;

@@ -2,8 +2,8 @@
 //!
 //! A watch's *position* is the first revision that it still needs. Each response advances the
 //! position, and must contain exactly the changes between the old position and the new one. Clients
-//! resume at their position, so across all its streams and gates (etcd proxies), a watch sees every
-//! change once and in order until it receives "compacted".
+//! resume at their position, so across all its streams and gates, a watch sees every change once
+//! and in order until it receives "compacted".
 
 use raft_commands::etcd::messages::{Event, EventType};
 use raft_gate::simulation::watch::{Filter, WatchCreateRequest, WatchResponse};

@@ -1,6 +1,6 @@
-//! Checks one counter that clients of gates (Redis proxies) increment by one and read. The returned
-//! values reveal the order of the operations, so they show whether that order is consistent with
-//! real time, and whether an increment was lost or applied twice.
+//! Checks one counter that clients of gates increment by one and read. The returned values reveal
+//! the order of the operations, so they show whether that order is consistent with real time, and
+//! whether an increment was lost or applied twice.
 
 use std::collections::BTreeSet;
 

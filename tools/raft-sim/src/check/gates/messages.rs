@@ -1,6 +1,6 @@
-//! Checks the messages that clients of gates (Redis proxies) publish and receive on one pub/sub
-//! channel. Each message is a unique number, assigned in the order of generation. The log contains
-//! the published messages.
+//! Checks the messages that clients of gates publish and receive on one pub/sub channel. Each
+//! message is a unique number, assigned in the order of generation. The log contains the published
+//! messages.
 //!
 //! - An acknowledged message is in the log exactly once, and a rejected message never is.
 //! - A subscriber receives a contiguous run of the log's messages, in order.

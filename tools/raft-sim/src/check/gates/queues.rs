@@ -1,6 +1,5 @@
-//! Checks one Redis list that clients of gates (Redis proxies) use as a queue of *jobs*, which are
-//! unique numbers. Each pushed job must be popped exactly once, or still be queued at the end of
-//! the simulation.
+//! Checks one Redis list that clients of gates use as a queue of *jobs*, which are unique numbers.
+//! Each pushed job must be popped exactly once, or still be queued at the end of the simulation.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Tests that each rule of the checker for gates (Redis proxies) rejects a history that violates
-//! it, and accepts the closest correct history.
+//! Tests that each rule of the checker for gates rejects a history that violates it, and accepts
+//! the closest correct history.
 
 use super::*;
 

@@ -9,8 +9,7 @@ use crate::check::model::{self, KeyState};
 use crate::check::search::{SearchResult, Step, StepKind, find_linearization};
 use crate::check::values::InternedValue;
 
-/// Whether some order of the steps (operations on one key) in `remaining_ids` is valid, starting
-/// from `state`.
+/// Whether some order of the steps in `remaining_ids` is valid, starting from `state`.
 fn has_valid_order(steps: &[Step], remaining_ids: &[usize], state: KeyState) -> bool {
     if remaining_ids.iter().all(|step_id| steps[*step_id].returned_us.is_none()) {
         return true;

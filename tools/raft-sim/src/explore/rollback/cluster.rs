@@ -1,9 +1,8 @@
 //! Three Raft cores with the real [`RollbackProtection`], wired together as in the server. Writes
 //! become durable immediately.
 //!
-//! A node is *in doubt* after evidence that it has lost acknowledged state. Two logs have *forked*
-//! if they differ in a way that Raft can't produce. The side without a quorum then *yields*: it
-//! quarantines its log. See `docs/internals/rollback-protocol.md`.
+//! After a fork, the side without a quorum *yields*: it quarantines its log. See
+//! `docs/internals/rollback-protocol.md`.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -228,7 +227,7 @@ impl ModelCluster {
         }
     }
 
-    /// Delivers the hello (the handshake message) of `from`. Returns whether `to` accepts it.
+    /// Delivers the hello of `from`. Returns whether `to` accepts it.
     fn send_hello(&mut self, from: usize, to: usize) -> bool {
         let (peer, receiver) =
             (self.nodes[from].host.local_member(), self.nodes[to].host.local_member());

@@ -2,15 +2,10 @@
 //! restarts from an old disk image, which leaves node 1 (the *witness*) with the only copy of an
 //! acknowledged write. Node 2 (the *absentee*) was down during that write.
 //!
-//! A *scope* is a model-checking scenario, with a limit on each kind of step. The log may *fork*
-//! here: nodes may commit different entries at one index, which the other scopes rule out. Steps
-//! are also coarser than in those scopes: a step is a start, a crash, a handshake, a timeout, a
-//! proposal, or the delivery of all frames in flight from one node to another. In-flight frames are
-//! delivered in a fixed order, and only crashes can be interleaved with them.
-//!
-//! A node that learns that it has lost state is *in doubt* until it has caught up. While a node
-//! *abstains*, it counts towards no quorum. A node is *serving* if it belongs to a quorum whose
-//! leader has committed an entry in this term.
+//! Each scope has a limit on each kind of step. The log may fork here, which the other scopes rule
+//! out. Steps are also coarser than in those scopes: a step is a start, a crash, a handshake, a
+//! timeout, a proposal, or the delivery of all frames in flight from one node to another. In-flight
+//! frames are delivered in a fixed order, and only crashes can be interleaved with them.
 
 mod cluster;
 #[cfg(test)]

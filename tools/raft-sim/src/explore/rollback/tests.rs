@@ -1,8 +1,6 @@
 //! Tests for the rules of the rollback protocol that the explored scopes don't reach.
 //!
-//! The *victim* restarts from an old disk image that lacks an acknowledged write. The *witness*
-//! holds that write, and the *absentee* never received it. `docs/internals/rollback-protocol.md` explains
-//! *doubt*, *fork* and *yield*.
+//! The parent module and `docs/internals/rollback-protocol.md` explain the terms.
 
 use raft_model::{
     AppendEntries, DoubtReason, LogId, Message, MessageBody, Provenance, StartNumber, Term,

@@ -29,8 +29,8 @@ const RESTORE_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(super) struct RestoreChecker {
-    /// The date, true time and timeline of each successful point-in-time restore. The archive starts
-    /// a new *timeline* after each rollback of the cluster.
+    /// The date, true time and timeline of each successful point-in-time restore. The archive
+    /// starts a new timeline after each rollback of the cluster.
     restored_points: Vec<(WallTime, WallTime, u32)>,
 }
 

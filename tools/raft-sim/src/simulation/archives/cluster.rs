@@ -1,6 +1,6 @@
-//! A model of the cluster for the simulation of the archive (the continuous backup): a single
-//! committed log, whose state is a hash of all its entries. The only production code here is the
-//! node's health check of the archive.
+//! A model of the cluster for the simulation of the archive: a single committed log, whose state is
+//! a hash of all its entries. The only production code here is the node's health check of the
+//! archive.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -34,8 +34,7 @@ pub(super) struct ClusterModel {
     checkpoint_index: Index,
     /// The maximum number of entries that are retained for a lagging archiver.
     max_lag_entries: u64,
-    /// When the leader was elected, and the log time (the clock that timestamps entries) at that
-    /// moment. `None` if there is no leader.
+    /// When the leader was elected, and the log time at that moment. `None` if there is no leader.
     leader_since: Option<(Time, LogTime)>,
     /// How far the leader's wall clock is ahead, and the offset that it has last recorded.
     pub(super) skew_ms: i64,

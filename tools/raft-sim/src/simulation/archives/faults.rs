@@ -1,5 +1,5 @@
-//! The write workload and the faults of the continuous backup simulation, in which *archivers* copy
-//! the cluster's log to a *bucket* (an object store).
+//! The write workload and the faults of the continuous backup simulation, in which archivers copy
+//! the cluster's log to a bucket (an object store).
 //!
 //! Each function is called in a loop by a simulated process. A wait fails when that process is
 //! killed, so each function clears its fault before it returns the result of its wait.

@@ -1,7 +1,6 @@
-//! Simulates the continuous backup (the `Archives` fault), in which an *archiver* copies the log
-//! and full backups to an object store. The real archiver and restore code run against a model of
-//! the cluster and a bucket that loses files and delays or rejects requests. A run covers minutes
-//! of simulated time, which would be too slow with fully simulated nodes.
+//! Simulates the continuous backup (the `Archives` fault). The real archiver and restore code run
+//! against a model of the cluster and a bucket that loses files and delays or rejects requests. A
+//! run covers minutes of simulated time, which would be too slow with fully simulated nodes.
 
 mod bucket;
 mod checks;
@@ -49,7 +48,7 @@ struct ArchiveSimulation {
     bucket: Bucket,
     retention_period: Duration,
     violation: Option<Violation>,
-    /// How often each coverage marker (a rare state) was reached.
+    /// How often each coverage marker was reached.
     markers: BTreeMap<&'static str, u64>,
     trace: Trace,
     /// The event log of the run. `None` unless the run is verbose.

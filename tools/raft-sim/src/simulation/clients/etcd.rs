@@ -1,7 +1,7 @@
-//! The etcd workload. A *worker* (a simulated client) sends etcd API requests, as a *gate* (the
-//! proxy `raft-gate`) does for Kubernetes. It compares and writes keys, some with a lease, lists
-//! them with pagination and at past revisions, compacts, and polls for changes. It also makes
-//! *native* writes, through the store's own API, to some of the same keys.
+//! The etcd workload. A worker sends etcd API requests, as a gate does for Kubernetes. It compares
+//! and writes keys, some with a lease, lists them with pagination and at past revisions, compacts,
+//! and polls for changes. It also makes *native* writes, through the store's own API, to some of
+//! the same keys.
 //!
 //! The worker has one request in flight at a time. `worker.rs` gets it from
 //! [`SimClient::next_etcd_request`] and passes the response to [`SimClient::handle_etcd_response`].
@@ -102,7 +102,7 @@ pub(super) struct EtcdWorker {
     /// includes its opening time.
     lease_id: i64,
     lease_opened_at: LogTime,
-    /// The log time (the cluster's clock) of the last read. The next lease is opened at that time.
+    /// The log time of the last read. The next lease is opened at that time.
     log_time: LogTime,
     /// The last key that a read returned, and its `mod_revision` at the time. Conditional updates
     /// compare against these.

@@ -1,6 +1,6 @@
 //! The key expiry workload. A client puts a key with a TTL, queries its expiry time, and reads the
-//! key at about that time. No read may return the key after it has expired. Keys expire by *log
-//! time*, the timestamp that the leader puts into each entry.
+//! key at about that time. No read may return the key after it has expired. Keys expire by log
+//! time.
 
 use std::mem;
 use std::time::Duration;

@@ -1,8 +1,7 @@
-//! A simulated leader probe. When the node that a dispatcher (the client library's request loop)
-//! uses is unresponsive, the dispatcher queries its leader probe for the current leader. The real
-//! probe queries the other nodes from threads. The simulated one sends no messages: the simulation
-//! sets the leader before each iteration of the dispatcher, or of the gate (Redis proxy) that owns
-//! it.
+//! A simulated leader probe. When the node that a dispatcher uses is unresponsive, the dispatcher
+//! queries its leader probe for the current leader. The real probe queries the other nodes from
+//! threads. The simulated one sends no messages: the simulation sets the leader before each
+//! iteration of the dispatcher, or of the gate that owns it.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 

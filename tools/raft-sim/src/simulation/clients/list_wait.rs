@@ -1,7 +1,6 @@
-//! Waits for a list element after a `BLPOP` has blocked. A *worker* (a simulated client that sends
-//! batches of Redis commands) does what the proxy `raft-gate` does for a blocked client. It turns
-//! its connection into a *link*, on which the leader pushes notifications, and registers a waiter
-//! on that link:
+//! Waits for a list element after a `BLPOP` has blocked. A worker does what the gate does for a
+//! blocked client. It turns its connection into a *link*, on which the leader pushes notifications,
+//! and registers a waiter on that link:
 //!
 //! ```text
 //! worker                                    leader   the worker's state afterwards

@@ -1,9 +1,8 @@
 //! Simulated clients. Each has at most one request in flight, and records its requests and
 //! responses. A client runs the real logic of the client library, either with a `Call` (one request
 //! and its retries) on its own connection, or through a `Dispatcher` that it shares with other
-//! clients. The submodules generate the requests. A *worker* is a client that sends Redis or etcd
-//! requests, as the proxy `raft-gate` does. Times are in simulated nanoseconds, except that the
-//! history uses microseconds.
+//! clients. The submodules generate the requests. Times are in simulated nanoseconds, except that
+//! the history uses microseconds.
 
 pub(super) mod auth;
 pub(super) mod connection;

@@ -15,8 +15,7 @@ use crate::simulation::scenario::{Fault, Scenario};
 pub(crate) struct Operator {
     /// The configuration that the operator last read, until it requests a change based on it.
     last_configuration: Option<(Index, Configuration)>,
-    /// The last known identity of each node, including its incarnation (the id of its data
-    /// directory), and its address.
+    /// The last known identity of each node, including its incarnation, and its address.
     nodes: BTreeMap<NodeId, (Member, String)>,
     /// The minimum number of voters that a change must leave.
     min_voters: usize,

@@ -12,7 +12,7 @@ use crate::simulation::random::Random;
 use crate::simulation::report::recorder;
 use crate::simulation::scenario::{Fault, Scenario};
 
-/// The highest feature level (version of the cluster's commands) without nested transactions.
+/// The highest feature level without nested transactions.
 const OLD_FEATURE_LEVEL: u32 = 2;
 
 /// One client's state in this workload.

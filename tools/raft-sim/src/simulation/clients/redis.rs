@@ -1,6 +1,6 @@
-//! The Redis workload. A [worker](super::worker) (a simulated client) sends *batches* of Redis
-//! commands, as a *gate* (the proxy `raft-gate`) does. A batch is a list of calls, each a single
-//! command or a `MULTI` transaction, which [`commands`] generates.
+//! The Redis workload. A [worker](super::worker) sends *batches* of Redis commands, as a gate does.
+//! A batch is a list of calls, each a single command or a `MULTI` transaction, which [`commands`]
+//! generates.
 //!
 //! Most calls are random. Some follow up on a response, and are *planned* for the next write batch:
 //!

@@ -1,5 +1,5 @@
-//! A *worker* is a simulated client that sends the same requests as the proxy `raft-gate`. The
-//! leader runs them on its executor thread. A worker uses either the [Redis](super::redis) or the
+//! A *worker* is a simulated client that sends the same requests as the gate. The leader runs them
+//! on its executor thread. A worker uses either the [Redis](super::redis) or the
 //! [etcd](super::etcd) workload. This module holds what both share: the request lifecycle and
 //! retries.
 //!

@@ -2,8 +2,8 @@
 //! nodes that use `AutoJoin`. The nodes are restarted after every exit, but no operator intervenes.
 //! The network is reliable, so the simulator knows which damage each node could have prevented.
 //!
-//! A *fork* is a divergence of the nodes' committed logs. See `docs/internals/rollback-protocol.md` for how
-//! nodes detect copies and forks, and quarantine data.
+//! See `docs/internals/rollback-protocol.md` for how nodes detect copies and forks, and quarantine
+//! data.
 //!
 //! Times are in nanoseconds. The three nodes run on hosts 0, 1 and 2. `start_process` does nothing
 //! if the host's process is already running.
@@ -48,7 +48,7 @@ pub(crate) enum Accident {
     /// An empty node of another cluster connects while the member with the same node id is down.
     ForeignNode,
     /// A node has the directory of a second cluster with the same `ClusterId`, but with another
-    /// history (the hash of the first log entry).
+    /// history.
     ForeignHistory,
     /// See [`super::random_copies`].
     RandomCopies,

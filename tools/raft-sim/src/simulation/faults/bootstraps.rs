@@ -46,10 +46,9 @@ impl Simulation {
         }
     }
 
-    /// Whether the cluster was bootstrapped without this node and reserves a *vacancy* for it: a
-    /// place in the configuration that no data directory has taken yet. The node must fill the
-    /// vacancy even if it has a rival bootstrap entry. This is always false if nodes change
-    /// addresses, because the node may then never find its peers.
+    /// Whether the cluster was bootstrapped without this node and reserves a vacancy for it. The
+    /// node must fill the vacancy even if it has a rival bootstrap entry. This is always false if
+    /// nodes change addresses, because the node may then never find its peers.
     pub(crate) fn has_vacancy_for(&self, host_id: usize) -> bool {
         if !self.scenario.has_fault(Fault::Bootstraps) || self.scenario.has_fault(Fault::Moves) {
             return false;

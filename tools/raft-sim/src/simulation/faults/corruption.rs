@@ -89,8 +89,7 @@ impl Simulation {
     }
 
     /// Called after a clean shutdown. May drop the tail of the log, in which case only the hard
-    /// state's *floor* (the position up to which the log is durable) proves that the log was
-    /// longer.
+    /// state's floor proves that the log was longer.
     pub(crate) fn maybe_lose_log_tail(&mut self, host_id: usize) {
         let is_active = self.is_fault_active(Fault::LostFiles);
         if !is_active || !self.may_lose_data(host_id) || !self.is_bootstrapped() {

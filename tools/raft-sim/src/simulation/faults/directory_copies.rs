@@ -2,14 +2,13 @@
 //! as a second process of the same node (a clone).
 //!
 //! Only peers can detect a copy, from what they know about the original (see
-//! docs/internals/rollback-protocol.md). It is a violation if a node admits a copy that it could have
-//! detected, or if a copy isn't *in doubt* (abstaining from quorums) after a member has notified it
-//! of its data loss. An undetected copy votes, and [`crate::simulation::invariants::forks`] checks the consequences.
+//! docs/internals/rollback-protocol.md). It is a violation if a node admits a copy that it could
+//! have detected, or if a copy isn't in doubt after a member has notified it of its data loss. An
+//! undetected copy votes, and [`crate::simulation::invariants::forks`] checks the consequences.
 //!
 //! A host's *ledger* is the simulator's record of what its node has reported as durable, and
-//! `process.admission` tracks what the process must know about its peers. A host is *tainted* if
-//! its peers are allowed to reject it. A *witness* is a process that can prove another node's data
-//! loss.
+//! `process.admission` tracks what the process must know about its peers. A *witness* is a process
+//! that can prove another node's data loss.
 
 use raft_model::{Configuration, Incarnation};
 use raft_wire::PeerInfo;
@@ -182,8 +181,8 @@ impl Simulation {
         let Some((raft, member)) = host.raft().zip(self.ledgers.member(host_id)) else {
             return false;
         };
-        // With address or membership changes, a hello (handshake message) may be meant for another
-        // node, or for an earlier directory of this one.
+        // With address or membership changes, a hello may be meant for another node, or for an
+        // earlier directory of this one.
         let has_stable_peers =
             !self.scenario.has_fault(Fault::Moves) && !self.scenario.has_fault(Fault::Changes);
         let is_recipient = has_stable_peers || progress_of == Some(member.incarnation);

@@ -275,9 +275,9 @@ impl Simulation {
         }
     }
 
-    /// Returns the term and the current log time (the clock that timestamps entries) of a leader
-    /// whose links flap. Its log time stops whenever it loses contact with a quorum. This clones
-    /// the Raft core, which would be too slow for every iteration of every simulation.
+    /// Returns the term and the current log time of a leader whose links flap. Its log time stops
+    /// whenever it loses contact with a quorum. This clones the Raft core, which would be too slow
+    /// for every iteration of every simulation.
     pub(crate) fn flapping_leader_log_time(&self, host_id: usize) -> Option<(Term, LogTime)> {
         self.drills.current.filter(|drill| drill.kind == DrillKind::FlappingLeader)?;
         let term = self.hosts[host_id].raft()?.leadership_term()?;

@@ -1,5 +1,5 @@
-//! The fault `Latecomers`: an initial member crashes before it has stored the bootstrap entry (the
-//! cluster's first log entry), and returns much later.
+//! The fault `Latecomers`: an initial member crashes before it has stored the bootstrap entry, and
+//! returns much later.
 
 use crate::simulation::event_queue::SimEvent;
 use crate::simulation::host::process::CrashKind;

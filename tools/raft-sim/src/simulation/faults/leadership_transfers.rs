@@ -46,7 +46,7 @@ impl Simulation {
     /// up to date with its leader. Sometimes stalls that follower's disk, and disrupts the leader
     /// during the stall.
     pub(crate) fn maybe_stall_idle_follower(&mut self, host_id: usize, work: &LogWork) {
-        // A node writes a mark (an empty block) when its log has been idle for a while.
+        // A node writes a mark when its log has been idle for a while.
         let is_idle_follower =
             matches!(work, LogWork::Mark) && self.observed[host_id].leader_term.is_none();
         if !is_idle_follower

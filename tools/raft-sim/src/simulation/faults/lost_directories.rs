@@ -1,11 +1,10 @@
 //! Hosts whose data directory is lost or deleted. Their nodes restart empty and wait for a
 //! simulated operator to add them as new members with their old node ids.
 //!
-//! A *member* is a node id together with one data directory. `Simulation::ledgers` records which
-//! member each host's directory belongs to, and *retires* a member whose directory is lost. A host
-//! is *tainted* if its directory was wiped or corrupted, or is a copy. A *clone* is a second
-//! process on such a copy. The phase is `Faulty` while faults are being injected, and then
-//! `Healed`.
+//! `Simulation::ledgers` records which member each host's directory belongs to, and *retires* a
+//! member whose directory is lost. A host is *tainted* if its directory was wiped or corrupted, or
+//! is a copy. A *clone* is a second process on such a copy. The phase is `Faulty` while faults are
+//! being injected, and then `Healed`.
 
 use raft_model::{Configuration, Index, Member, MemberInfo};
 use raft_server::BootstrapMode;

@@ -4,7 +4,7 @@
 //!
 //! An *image* is a copy of a data directory; `Simulation::backups` holds each host's latest one. A
 //! *rollback* restarts a node from its old image, and a *clone* runs an image alongside the
-//! original. Either can *fork* the log, so that nodes commit different entries at one index.
+//! original. Either can fork the log.
 //!
 //! The clone of host `n` runs on host `node_count + n` as an *intruder*, a process that is exempt
 //! from the usual checks.

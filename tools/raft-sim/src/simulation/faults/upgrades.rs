@@ -2,9 +2,8 @@
 //! faults.
 //!
 //! The code of the earlier version isn't available here, so an old node is modelled as one that
-//! supports only a lower *feature level* (the cluster-wide version of the commands in the log) than
-//! the current `FEATURE_LEVEL`. Such a node must never receive data that it couldn't read, unless
-//! it joins the cluster after the level was raised.
+//! supports only a lower feature level than the current `FEATURE_LEVEL`. Such a node must never
+//! receive data that it couldn't read, unless it joins the cluster after the level was raised.
 
 use raft_model::{EntryKind, EntryRef, Member};
 use raft_server::driver::Driver;

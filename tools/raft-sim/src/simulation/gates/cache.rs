@@ -1,5 +1,5 @@
-//! A simulated client of a gate (Redis proxy) with a client-side cache, which `CLIENT TRACKING`
-//! invalidates. It reads and increments two of the counters that all clients share.
+//! A simulated client of a gate with a client-side cache, which `CLIENT TRACKING` invalidates. It
+//! reads and increments two of the counters that all clients share.
 //!
 //! An invalidation may be late, so a stale value alone isn't a violation. But the gate guarantees
 //! that the reply to a write arrives with the invalidations for all earlier writes. So after each

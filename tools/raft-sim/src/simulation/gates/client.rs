@@ -1,6 +1,6 @@
-//! A simulated Redis client that connects to a gate (the proxy `raft-gate`). A [`GateOperation`]
-//! consists of one or more commands, and a *pipeline* is a list of operations that are sent
-//! together. The client has one pipeline in flight at a time:
+//! A simulated Redis client that connects to a gate. A [`GateOperation`] consists of one or more
+//! commands, and a *pipeline* is a list of operations that are sent together. The client has one
+//! pipeline in flight at a time:
 //!
 //! 1. At `send_at`, [`RedisClient::tick`] generates a pipeline and sends it. Some pipelines are
 //!    split into two chunks, and a later `tick` sends the second chunk.

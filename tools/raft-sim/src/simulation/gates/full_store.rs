@@ -1,5 +1,5 @@
-//! The final check of a run with gates (Redis proxies): locks must keep working when the nodes have
-//! reached their memory limit.
+//! The final check of a run with gates: locks must keep working when the nodes have reached their
+//! memory limit.
 //!
 //! In each *round*, new clients send writes that must be rejected. Between these writes, another
 //! client acquires a lock and deletes it. That must succeed, and rounds must soon become *cheap*:

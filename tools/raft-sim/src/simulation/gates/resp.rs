@@ -1,5 +1,5 @@
 //! The subset of the Redis protocol (RESP) that the simulated clients need. It shares no code with
-//! `raft-gate`, the proxy under test.
+//! the gate under test.
 
 /// A reply, or a message for a subscriber. The simulated clients use only text.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -1,8 +1,7 @@
-//! The workload of the simulated clients of a gate (Redis proxy). A [`GateOperation`] consists of
-//! one or more Redis commands, such as a transaction. This module generates operations, converts
-//! them to commands, and parses the replies into an [`OperationResult`] for the checks in
-//! `check/gates.rs`. Each job (list element), message and echo is a unique number, called a
-//! *token*.
+//! The workload of the simulated clients of a gate. A [`GateOperation`] consists of one or more
+//! Redis commands, such as a transaction. This module generates operations, converts them to
+//! commands, and parses the replies into an [`OperationResult`] for the checks in `check/gates.rs`.
+//! Each job (list element), message and echo is a unique number, called a *token*.
 
 use super::resp::RespValue;
 use crate::check::gates::{

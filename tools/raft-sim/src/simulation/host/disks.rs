@@ -130,8 +130,8 @@ impl SimulatedDisk {
         Some(floors[0].filter(|_| floors[0] == floors[1]).unwrap_or_default())
     }
 
-    /// Erases the last blocks below the durable floor, along with the mark (an empty block) that
-    /// declares them durable. No process may be using the disk.
+    /// Erases the last blocks below the durable floor, along with the mark that declares them
+    /// durable. No process may be using the disk.
     pub(crate) fn lose_log_tail(&self, now: u64, rng: &mut Random) -> Option<PathBuf> {
         let files = self.device_files(now).into_iter().map(|(path, _)| path);
         let path = files.filter(|path| is_segment(path)).max()?;

@@ -60,8 +60,7 @@ impl Simulation {
         self.maybe_interrupt_quarantine(host_id, at + delay_nanos);
     }
 
-    /// Whether the faults of this simulation explain the exit. A host is *tainted* if its directory
-    /// was wiped or corrupted, or is a copy.
+    /// Whether the faults of this simulation explain the exit.
     fn is_expected_exit(&self, host_id: usize, exit: &ExitReason) -> bool {
         let is_tainted = self.hosts[host_id].is_tainted;
         let may_be_damaged = is_tainted && self.scenario.accident().is_none();

@@ -1,4 +1,4 @@
-//! Simulates a node's executor thread, which runs Redis commands and etcd calls as *jobs*.
+//! Simulates a node's executor thread, which runs Redis commands and etcd calls as jobs.
 //!
 //! [`Simulation::start_job`] only stores the job and chooses its duration. The job actually runs
 //! when that time has passed, in [`Simulation::on_job_done`], on a clone of the state from when it

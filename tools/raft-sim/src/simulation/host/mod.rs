@@ -192,7 +192,7 @@ impl SimHost {
         matches!(self.state, HostState::Running | HostState::Starting)
     }
 
-    /// The driver (the layer around the Raft core), once the process is a member of a cluster.
+    /// The driver, once the process is a member of a cluster.
     pub(crate) fn driver(&self) -> Option<&Driver> {
         self.server.as_ref()?.driver()
     }

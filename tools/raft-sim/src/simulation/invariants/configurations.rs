@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use raft_model::{Configuration, Index, LogId, Member, Term};
 
-/// The id of a bootstrap entry, a cluster's first. Initially, several rival entries may share it.
+/// The id of a bootstrap entry. Initially, several rival entries may share it.
 const BOOTSTRAP_ID: LogId = LogId { term: Term::ZERO, index: Index(1) };
 
 /// The latest committed configuration, and all configurations observed after it.

@@ -65,7 +65,7 @@ impl Simulation {
                 };
                 let vote = GrantedVote { voter: local_member, term, candidate };
                 let host = &self.hosts[host_id];
-                // Also check the disk itself, unless it is *tainted*: wiped, corrupted or a copy.
+                // Also check the disk itself, unless it is tainted.
                 if !host.is_tainted && !host.disk.has_durable_vote(self.now, &vote) {
                     return Err(format!("granted a vote that isn't on disk: {vote:?}"));
                 }

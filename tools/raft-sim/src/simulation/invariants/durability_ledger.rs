@@ -47,7 +47,7 @@ enum PendingLogWork {
         hard_state: Option<HardState>,
         base: LogId,
     },
-    /// Replaces the log with another bootstrap entry (a cluster's first entry).
+    /// Replaces the log with another bootstrap entry.
     Rebootstrap,
     Other,
 }

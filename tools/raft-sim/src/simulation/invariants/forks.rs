@@ -1,9 +1,9 @@
 //! Invariants that must hold even if copies of data directories fork the log.
 //!
 //! The log *forks* if nodes commit different entries at one index. The other checks assume that it
-//! never does. As docs/guide/guarantees.md explains, a copy that no peer could detect may break that
-//! assumption. The checks here detect the fork, report it unless such a copy has voted, and
-//! continue afterwards. They don't rely on any node's lineage (its own record of recent terms).
+//! never does. As docs/guide/guarantees.md explains, a copy that no peer could detect may break
+//! that assumption. The checks here detect the fork, report it unless such a copy has voted, and
+//! continue afterwards. They don't rely on any node's lineage.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -38,7 +38,7 @@ pub(crate) struct ForkChecker {
     /// Whether a process has counted towards quorums while unaware that it lacks state that its
     /// member had acknowledged.
     pub(crate) has_undetected_copy_voted: bool,
-    /// Whether an intruder (a clone that the usual checks skip) may take the place of its original.
+    /// Whether an intruder may take the place of its original.
     pub(crate) may_admit_intruders: bool,
     /// Whether the log has ever forked in this run, so that the coverage marker is counted once. In
     /// contrast, `Simulation::is_forked` disables the other checks.
@@ -50,8 +50,7 @@ pub(crate) struct ForkChecker {
 pub(crate) struct DirectoryView {
     /// Whether the directory lacks votes or entries that its member acknowledged on another copy.
     pub(crate) lacks_acked_state: bool,
-    /// Whether the node has been in doubt (suspected a rollback) since the directory was placed on
-    /// this host.
+    /// Whether the node has been in doubt since the directory was placed on this host.
     pub(crate) was_in_doubt: bool,
     /// The latest entry that the node must remember as committed, even after a power loss.
     durable_commit: LogId,

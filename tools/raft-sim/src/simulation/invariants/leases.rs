@@ -59,7 +59,7 @@ impl Simulation {
 
     /// Whether a member is running without an active lease grant. A member that may have lost
     /// durable state is exempt: its host now has another member's directory, its directory is
-    /// *tainted* (wiped, corrupted or a copy), or a copy of it is on `clone_host`.
+    /// tainted, or a copy of it is on `clone_host`.
     fn may_vote_for_another(&self, member: Member) -> bool {
         let host_id = usize::from(member.id.number()) - 1;
         let has_clone = self

@@ -1,6 +1,6 @@
 //! The durability ledgers of all nodes: the simulator's own record of what each node has on disk.
-//! Each *incarnation* (data directory) has its own ledger, because a node that has lost its
-//! directory returns as a new member with the same node id.
+//! Each incarnation has its own ledger, because a node that has lost its directory returns as a new
+//! member with the same node id.
 
 use std::collections::BTreeMap;
 use std::ops::{Index, IndexMut};

@@ -2,8 +2,8 @@
 //! use the wire because a decision inside a node isn't binding yet: the node doesn't send it before
 //! it is durable, and may lose it until then.
 //!
-//! Each direction of a connection starts with a *hello* (the handshake message), followed by
-//! frames. The byte offsets in this file follow `docs/specs/wire-protocol.md`.
+//! Each direction of a connection starts with a hello, followed by frames. The byte offsets in this
+//! file follow `docs/specs/wire-protocol.md`.
 
 use raft_model::{Boot, Incarnation, Index, LogId, Member, NodeId, PeerMatch, Term};
 use raft_wire::{

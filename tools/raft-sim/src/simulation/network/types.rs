@@ -7,9 +7,9 @@ pub(crate) enum SocketOwner {
     Host(usize),
     /// A client with a connection of its own.
     Client(usize),
-    /// A dispatcher (the client library's request loop), which several clients share.
+    /// A dispatcher, which several clients share.
     Dispatcher(usize),
-    /// A gate, the proxy for Redis clients.
+    /// A gate.
     Gate(usize),
     /// A client or gate that takes part in an overload.
     Load(usize),

@@ -43,7 +43,7 @@ pub struct RunReport {
     pub commit_count: u64,
     /// How many client calls received a response.
     pub response_count: u64,
-    /// How often each marker (a rare state) was reached.
+    /// How often each coverage marker was reached.
     pub markers: BTreeMap<&'static str, u64>,
     /// One line for each event, if the timeline was recorded.
     pub timeline: Vec<String>,

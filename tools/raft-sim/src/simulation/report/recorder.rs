@@ -120,8 +120,7 @@ impl Log for RecordingLogger {
     fn flush(&self) {}
 }
 
-/// Translates the log events that the checks need. *Doubt* is a node's suspicion that its data
-/// directory was rolled back.
+/// Translates the log events that the checks need.
 fn observe_log_event(event: LogEvent, reason: Option<&str>, events: &mut Vec<ObservedEvent>) {
     if event == LogEvent::Transfer && reason == Some(RoleChangeReason::HigherPriority.as_str()) {
         events.push(ObservedEvent::PriorityTransfer);

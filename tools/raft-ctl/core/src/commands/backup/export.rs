@@ -24,8 +24,7 @@ const NO_LEASE: i64 = 0;
 /// Exports the keys of a state that was replayed from the archive.
 struct KeyExporter<'a> {
     state: &'a State,
-    /// The restore point, in both wall-clock time and log time (the cluster's clock, by which keys
-    /// expire).
+    /// The restore point, in both wall-clock time and log time.
     restore_time: DualTimestamp,
     /// When the export started. It is fixed so that a collection can't expire between two of its
     /// records.

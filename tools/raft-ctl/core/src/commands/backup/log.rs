@@ -1,9 +1,8 @@
 //! `backup log`: print archived entries, so that an operator can find a harmful write.
 //!
-//! The entries come from one *timeline*. An archive starts a new timeline whenever the cluster is
-//! rolled back. Log time, the clock of the entries' timestamps, stops during an *outage*, so an
-//! entry's wall-clock time may be known only within bounds. `identities` are the private keys that
-//! decrypt the archive.
+//! The entries come from one timeline. An archive starts a new timeline whenever the cluster is
+//! rolled back. Log time stops during an *outage*, so an entry's wall-clock time may be known only
+//! within bounds. `identities` are the private keys that decrypt the archive.
 
 use raft_archive::{
     ArchiveError, Catalog, EntryTimeResolver, FileName, LogFileReader, RestorePoint, Timeline,

@@ -1,7 +1,7 @@
 //! `backup`: continuous backup to an [archive](raft_archive), and point-in-time recovery from it.
 //!
-//! An archive consists of full backups ("bases" on the command line) and log files. A new
-//! *timeline* starts whenever the cluster is rolled back to before an archived entry.
+//! An archive consists of full backups ("bases" on the command line) and log files. A new timeline
+//! starts whenever the cluster is rolled back to before an archived entry.
 
 mod export;
 mod follow;

@@ -71,8 +71,7 @@ impl<'a> ReplayMachine<'a> {
         Ok(ReplayMachine { backend, identities })
     }
 
-    /// Advances log time, the clock by which keys expire, to `time`. Programs built with version
-    /// 0.9 don't support this.
+    /// Advances log time to `time`. Programs built with version 0.9 don't support this.
     pub(super) fn advance_time_to(&mut self, time: LogTime) {
         if let Err(error) = self.send(ReplayRequest::AdvanceTime(time)) {
             log::warn!("TTLs will resume from the last entry, since {error}");

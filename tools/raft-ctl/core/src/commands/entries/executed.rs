@@ -1,5 +1,5 @@
 //! Formats entries that the leader executed. For a Redis command or an etcd call, the log holds the
-//! resulting *effects* (primitive writes) rather than the request. Redis replies are formatted too.
+//! resulting effects rather than the request. Redis replies are formatted too.
 
 use std::time::Duration;
 
@@ -29,8 +29,7 @@ pub(super) fn to_json(executed: &ExecutedCommand<'_>) -> Value {
     json!({ "effects": effects, "replies": replies })
 }
 
-/// Formats the effects that match the filter. `time` is the entry's log time, the cluster's clock
-/// by which keys expire.
+/// Formats the effects that match the filter. `time` is the entry's log time.
 pub(super) fn to_text(
     executed: &ExecutedCommand<'_>,
     time: LogTime,

@@ -20,8 +20,8 @@ pub(super) const EXPIRED_TYPE: &str = "expired";
 #[derive(Clone, Copy)]
 pub(in crate::commands) enum EntryDate {
     WallClock(WallTime),
-    /// The log has no wall-clock time for the entry. Its log time (the leader's timestamp, which
-    /// doesn't advance while there is no leader) may be much earlier than the real date.
+    /// The log has no wall-clock time for the entry. Its log time doesn't advance while there is no
+    /// leader, so it may be much earlier than the real date.
     LogTime(WallTime),
 }
 

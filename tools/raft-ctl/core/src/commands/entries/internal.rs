@@ -48,8 +48,7 @@ fn describe_unknown(payload: &[u8]) -> EntryDescription {
     EntryDescription::new(text, json!({ "payload": Blob(payload), "known": false }))
 }
 
-/// Describes a clock entry, which records the offset between entry timestamps (log time) and
-/// wall-clock time.
+/// Describes a clock entry, which records the offset between log time and wall-clock time.
 fn describe_clock(offset: ClockOffset) -> EntryDescription {
     let skew = output::format_duration(Duration::from_nanos(offset.nanos.unsigned_abs()));
     let direction = if offset.nanos < 0 { "ahead" } else { "behind" };
@@ -106,8 +105,7 @@ fn settings_json(settings: Settings) -> Value {
     })
 }
 
-/// Describes a checkpoint: an entry at which all nodes compare their state hashes, and may take a
-/// snapshot.
+/// Describes a checkpoint.
 fn describe_checkpoint(checkpoint: Checkpoint) -> EntryDescription {
     let text = if checkpoint.snapshot {
         "compare state hashes, take a snapshot"

@@ -23,7 +23,7 @@ pub(in crate::commands) struct EntryReplayer {
 pub(super) struct ReplayResult {
     pub(super) outcome: EntryOutcome,
     /// The keys that a command changed. Empty for an *executed* entry: the leader ran its command,
-    /// and the entry itself lists the resulting writes (its effects).
+    /// and the entry itself lists the effects.
     pub(super) changes: Vec<KeyChange>,
     /// The keys that expired before and after the entry's own writes.
     pub(super) expired_keys: [Vec<Vec<u8>>; 2],

@@ -47,8 +47,7 @@ pub(in crate::commands) struct SelectedEntry<'a> {
 pub(in crate::commands) struct EntryJson<'a> {
     index: u64,
     term: u64,
-    /// The log time (the leader's timestamp) for a node's log, or the wall-clock time for an
-    /// archive.
+    /// The log time for a node's log, or the wall-clock time for an archive.
     time: WallTime,
     #[serde(skip_serializing_if = "Option::is_none")]
     time_nanoseconds: Option<u64>,

@@ -10,8 +10,8 @@ const ELLIPSIS: &str = "...";
 pub(super) struct LineStyle<'a> {
     /// The approximate width available, or `None` for untruncated keys and values.
     pub(super) max_width: Option<usize>,
-    /// An entry from the proxy `raft-gate` batches the writes of many clients. Only writes to
-    /// matching keys are displayed.
+    /// An entry from a gate batches the writes of many clients. Only writes to matching keys are
+    /// displayed.
     pub(super) filter: &'a EntryFilter,
 }
 

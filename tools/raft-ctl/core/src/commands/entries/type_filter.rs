@@ -1,8 +1,8 @@
-//! Matches entries against `--type`. The proxy `raft-gate` batches its clients' writes into a `txn`
-//! or `exec` entry, so those entries also match the types of the writes that they contain.
+//! Matches entries against `--type`. A gate batches its clients' writes into a `txn` or `exec`
+//! entry, so those entries also match the types of the writes that they contain.
 //!
-//! An `exec` entry holds the *effects* (primitive writes) of requests that the leader has executed.
-//! A flush appears there as a *run* of deletions in ascending key order, followed by a marker.
+//! An `exec` entry holds the effects of requests that the leader has executed. A flush appears
+//! there as a *run* of deletions in ascending key order, followed by a marker.
 
 use raft_state::kv::{Action, Command, Effect, ExecutedCommand};
 

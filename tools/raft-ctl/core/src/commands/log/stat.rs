@@ -36,8 +36,7 @@ struct StatJson<'a> {
     blocks: Option<u64>,
     first_term: Option<u64>,
     last_term: Option<u64>,
-    /// The `time` fields are log time (the leader's timestamps), and the `date` fields are
-    /// wall-clock time.
+    /// The `time` fields are log time, and the `date` fields are wall-clock time.
     first_time: Option<String>,
     last_time: Option<String>,
     seconds: f64,

@@ -1,7 +1,7 @@
 //! `recover`: restart a cluster that has permanently lost its majority.
 //!
 //! `survey` summarizes a surviving data directory, `plan` decides which log and members to keep,
-//! and `apply` starts a new *epoch* (a generation of the cluster) in the surviving directories.
+//! and `apply` starts a new epoch in the surviving directories.
 
 mod apply;
 mod display;

@@ -1,5 +1,5 @@
-//! The plan for recovering from a lost majority by starting a new *epoch* (generation of the
-//! cluster). It is built from the state of the surviving nodes, and identified by its hash.
+//! The plan for recovering from a lost majority by starting a new epoch. It is built from the state
+//! of the surviving nodes, and identified by its hash.
 //!
 //! The *base* is the survivor with the most up-to-date log among those that have every entry known
 //! to be committed. The other survivors adopt that log.
@@ -183,8 +183,8 @@ fn check_same_cluster(survivors: &[Survivor]) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Checks that no two logs have forked, that is, may have committed different entries at the same
-/// index. The base's log would replace the other branch and its acknowledged writes.
+/// Checks that no two logs have forked. The base's log would replace the other branch and its
+/// acknowledged writes.
 fn check_no_fork(survivors: &[Survivor]) -> Result<(), CliError> {
     for (i, survivor) in survivors.iter().enumerate() {
         for other in &survivors[i + 1..] {
@@ -255,8 +255,7 @@ fn check_majority_lost(base: &Survivor, survivors: &[Survivor]) -> Result<(), Cl
     let voters = configuration.members().iter().filter(|info| info.standing.votes());
     let surviving_voters =
         voters.clone().filter(|info| info.identity().is_some_and(has_survived)).count();
-    // A node that suspects that its data was rolled back is *in doubt*, and doesn't vote. It
-    // resumes voting once all voters can reach each other.
+    // A node in doubt doesn't vote. It resumes voting once all voters can reach each other.
     let all_voters_survived = surviving_voters == voters.clone().count() && survivors.len() > 1;
     if !all_voters_survived && !is_quorum(&configuration, would_vote) {
         return Ok(());

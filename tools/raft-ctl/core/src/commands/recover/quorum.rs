@@ -3,8 +3,7 @@
 use raft_model::{Configuration, Member, MemberInfo};
 
 /// Whether the members selected by `is_present` are a majority of each voter set, and so could
-/// commit entries on their own. A vacancy (an initial member whose node hasn't joined yet) counts
-/// as an absent voter.
+/// commit entries on their own. A vacancy counts as an absent voter.
 pub(super) fn is_quorum(
     configuration: &Configuration,
     is_present: impl Fn(Member) -> bool,

@@ -82,8 +82,7 @@ pub(super) struct Survivor {
     /// An entry that the node lacks, but that a candidate must have to get its vote.
     #[serde(default)]
     pub(super) election_floor: Option<LogPosition>,
-    /// The log's [`Lineage`] (its recent terms, by which forks are detected), encoded as base64.
-    /// Empty in files from earlier releases.
+    /// The log's [`Lineage`], encoded as base64. Empty in files from earlier releases.
     #[serde(default)]
     pub(super) lineage: String,
 }

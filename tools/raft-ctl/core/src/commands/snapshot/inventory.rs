@@ -118,8 +118,7 @@ impl SnapshotInventory {
         (is_comparable.then_some(mismatches.is_empty()), mismatches)
     }
 
-    /// Returns the current log time (the clock with which the leader timestamps entries) in
-    /// nanoseconds, or 0 if no node reports it.
+    /// Returns the current log time in nanoseconds, or 0 if no node reports it.
     pub(super) fn log_time(&self) -> u64 {
         self.cluster.live_statuses().map(|status| status.log_time.0).max().unwrap_or(0)
     }

@@ -122,7 +122,7 @@ fn print_text(
         output::format_count(configuration_index.0)
     ))?;
     for member in configuration.members() {
-        // A member has no incarnation (data directory id) until its node has joined.
+        // A member has no incarnation until its node has joined.
         let absent = if member.incarnation.is_none() { ", absent" } else { "" };
         let role = member_role_name(member.standing);
         out.print_line(format!("    {:<5}  {}  {role}{absent}", member.id, member.address))?;

@@ -1,7 +1,7 @@
 //! etcd's health checks: the HTTP endpoints `/health`, `/livez` and `/readyz`, and the
 //! `grpc.health.v1` service.
 //!
-//! The gate (this proxy) responds in place of an etcd member. It has three checks:
+//! The gate responds in place of an etcd member. It has three checks:
 //!
 //! - `check_ready`: according to its background probe, the gate should receive traffic.
 //! - `check_member`: nothing but a full disk prevents writes, and the local node is healthy.

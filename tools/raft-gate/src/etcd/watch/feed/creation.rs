@@ -1,6 +1,5 @@
-//! Adds a watch to a *feed*, which serves all etcd watches of one user, or rejects the watch as
-//! etcd would. The feed follows the leader with one *shared poll*, and a watch is *synced* once it
-//! has caught up with that poll. A `Serial` is the feed's internal key for a stream or a watch.
+//! Adds a watch to a feed, or rejects the watch as etcd would. A `Serial` is the feed's internal
+//! key for a stream or a watch.
 //!
 //! The stream's request task calls [`WatchFeed::create_watch`] after the cluster has confirmed that
 //! the user may read the keys. The client gets its response immediately, even if the watch still

@@ -1,7 +1,6 @@
-//! Delivers the events in a poll response to the watches of a *feed*, which serves all etcd watches
-//! of one user.
+//! Delivers the events in a poll response to the watches of a feed.
 //!
-//! The *shared poll* serves all *synced* watches, which advance with the feed's `next_revision`. An
+//! The shared poll serves all synced watches, which advance with the feed's `next_revision`. An
 //! *unsynced* watch has its own position, and gets its events from *catch-up polls*.
 //! `advance_watch(watch, revision)` records that a watch needs the events from `revision` on. If
 //! the feed is already past that revision, the watch becomes unsynced.

@@ -1,8 +1,7 @@
-//! Applies the result of a finished *job* (a request to the cluster) to a *feed*, which serves all
-//! etcd watches of one user.
+//! Applies the result of a finished job to a feed.
 //!
-//! A job is either the *shared poll*, which serves all up-to-date (*synced*) watches, or a
-//! *catch-up job* for *unsynced* watches of one stream.
+//! A job is either the shared poll, which serves all synced watches, or a catch-up job for unsynced
+//! watches of one stream.
 //!
 //! | Result | Effect on the job's watches |
 //! |---|---|

@@ -1,8 +1,8 @@
 //! Decides which request a feed sends to the cluster next.
 //!
-//! A *feed* holds the watches of one user, and does no I/O. Its worker takes a *job* from
-//! [`WatchFeed::next_job`], sends the job's request to the cluster, and passes the result to
-//! [`WatchFeed::finish_job`]. There are two kinds of jobs:
+//! A feed does no I/O. Its worker takes a *job* from [`WatchFeed::next_job`], sends the job's
+//! request to the cluster, and passes the result to [`WatchFeed::finish_job`]. There are two kinds
+//! of jobs:
 //!
 //! - The *shared poll* requests the changes from the feed's `next_revision` on. It serves all
 //!   *synced* watches, which have received all events before that revision. While the feed has
@@ -88,9 +88,8 @@ impl WatchFeed {
                 self.catch_up_jobs_in_flight += 1;
                 return Some(job);
             }
-            // While the stream was queued, its outbox (the messages that its client hasn't read)
-            // has filled up, or its watches have ended. In the first case, the stream is queued
-            // again when its client reads.
+            // While the stream was queued, its outbox has filled up, or its watches have ended. In
+            // the first case, the stream is queued again when its client reads.
             self.clear_catch_up_job(stream_serial);
         }
         self.worker_waker = Some(waker.clone());

@@ -1,6 +1,5 @@
-//! Progress notifications, for the etcd watches that were created with `progress_notify`. A *feed*
-//! serves the watches of one user by polling the leader, and identifies each by a `Serial`. A watch
-//! is *synced* if it has caught up with the feed's position.
+//! Progress notifications, for the etcd watches that were created with `progress_notify`. A feed
+//! identifies each watch by a `Serial`.
 //!
 //! After a broken stream, a client resumes each watch from its last message. etcd keeps its history
 //! on disk, and can afford to notify an idle watch every ten minutes. A node's history is lost at a

@@ -3,8 +3,8 @@
 //! consistent read from its cache.
 //!
 //! The response must be at least the revision that the cluster had when the request arrived. The
-//! request stays pending until the watches have reached that revision. The *feed*, which serves all
-//! watches of one user, checks again after each poll of the leader.
+//! request stays pending until the watches have reached that revision. The feed checks again after
+//! each poll of the leader.
 
 use super::{Serial, WatchFeed, WatchStream};
 use crate::etcd::watch::outbox::{MessageContent, NO_WATCH_ID, WatchMessage};

@@ -1,9 +1,8 @@
 //! Keeps the client-side caches (`CLIENT TRACKING`) of one user coherent, by working out which keys
 //! each client must drop.
 //!
-//! The leader reports changed keys over the user's *link*, its notification connection, and the
-//! stream continues without a gap after an election. Three rules cover the possible races and
-//! failures:
+//! The leader reports changed keys over the user's link, and the stream continues without a gap
+//! after an election. Three rules cover the possible races and failures:
 //!
 //! 1. A change notification may overtake the response to an earlier read. The key is then
 //!    invalidated right after the reply to that read. If the cache listens on another connection,

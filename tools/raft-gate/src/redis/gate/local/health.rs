@@ -1,5 +1,4 @@
-//! How `PING`, `INFO`, `ROLE` and `HELLO` report that clients can't write through this gate (proxy
-//! instance).
+//! How `PING`, `INFO`, `ROLE` and `HELLO` report that clients can't write through this gate.
 //!
 //! A thread probes the leader periodically, and `Environment::health` holds the result: healthy, or the
 //! reason why not ([`HealthError`]). Without a leader, the gate poses as a replica that has lost

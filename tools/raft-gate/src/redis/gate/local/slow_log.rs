@@ -48,7 +48,7 @@ impl SlowLog {
         })
     }
 
-    /// Logs a call (a command or transaction) that a node has reported as slow.
+    /// Logs a call that a node has reported as slow.
     pub(crate) fn log_slow_call(
         &mut self,
         id: ClientId,

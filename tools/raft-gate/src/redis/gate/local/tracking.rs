@@ -38,10 +38,9 @@ impl LocalContext<'_> {
             self.subscribe_to_keys(slot, request);
             return Ok(Disposition::Started);
         }
-        // An older leader would close the *link*, the gate's subscription connection, on receiving
-        // a subscription to keys. So first probe with a command that fails unless all nodes support
-        // tracking. They do from the same feature level as batch reports, hence
-        // `nodes_support_reports`.
+        // An older leader would close the link on receiving a subscription to keys. So first probe
+        // with a command that fails unless all nodes support tracking. They do from the same
+        // feature level as batch reports, hence `nodes_support_reports`.
         let continuation = Continuation::EnableTracking(Box::new(request));
         let job = CallJob::new(client.database, vec![NOTIFICATIONS_COMMAND.into()], continuation);
         Ok(self.outboxes.submit(slot, BatchKind::Read, job, self.clients, self.env))

@@ -4,9 +4,9 @@
 //! A *topic* is a channel, a pattern, a shard channel or tracked keys. A *waiter* is a client that is blocked in a command
 //! such as `BLPOP`, and its *ticket* identifies it.
 //!
-//! The gate sends the registry in *updates* over a *link*, a connection to the leader. One update
-//! is in flight at a time. A new leader has none of this state, so each new link first restores the
-//! whole registry. After that, each edit queues an [`UpdateItem`] for the next update.
+//! The gate sends the registry in *updates* over a link. One update is in flight at a time. A new
+//! leader has none of this state, so each new link first restores the whole registry. After that,
+//! each edit queues an [`UpdateItem`] for the next update.
 //!
 //! `SUBSCRIBE` and `UNSUBSCRIBE` may reply only once the leader knows of them. So each gets a
 //! *confirmation* sequence number, which is queued after its topics. The response to the update

@@ -2,8 +2,7 @@
 //! leader sends confirmations and messages in order, so a client receives exactly the messages that
 //! were published between the confirmations of its `SUBSCRIBE` and its `UNSUBSCRIBE`.
 //!
-//! A *topic* is a channel, a pattern, a shard channel, or the keys of `CLIENT TRACKING`. A command
-//! that changes topics takes these steps:
+//! A command that changes topics takes these steps:
 //!
 //! 1. [`Registries::start_subscription_change`] marks the client as joining or leaving in its user's
 //!    *registry*, which the gate sends to the leader. The client's next commands wait.

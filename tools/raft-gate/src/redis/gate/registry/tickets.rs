@@ -1,4 +1,4 @@
-//! Tickets for clients that a *probe* has blocked: an attempt that was only a read.
+//! Tickets for clients that a probe has blocked.
 //!
 //! The leader serves the clients of all gates in ticket order. A logged attempt's ticket is its
 //! entry's index and its position there. A probe has only a read index, which stays the same while

@@ -1,9 +1,9 @@
 //! Decides whether this gate vouches for the master.
 //!
 //! node-redis asks for the master as soon as it has lost it, and then dials the address that it
-//! gets forever. The *roster* (the leader's list of gates) is up to 200 ms old at that point. So
-//! `SENTINEL MASTER` waits for a *refresh*, a roster that was requested after the command arrived,
-//! and flags the master as `disconnected` unless the leader lists it there.
+//! gets forever. The roster is up to 200 ms old at that point. So `SENTINEL MASTER` waits for a
+//! *refresh*, a roster that was requested after the command arrived, and flags the master as
+//! `disconnected` unless the leader lists it there.
 
 use std::time::Duration;
 

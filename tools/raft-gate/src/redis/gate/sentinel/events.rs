@@ -1,8 +1,8 @@
-//! The event channels of Redis Sentinel, which the gate (the Redis proxy) emulates.
+//! The event channels of Redis Sentinel, which the gate emulates.
 //!
-//! Events are published when the *roster*, the leader's list of gates, changes. The first gate
-//! in the roster is presented to clients as the master. Each gate has a `data` endpoint for Redis
-//! commands, and a `sentinel` endpoint for Sentinel commands.
+//! Events are published when the roster changes. The first gate in the roster is presented to
+//! clients as the master. Each gate has a `data` endpoint for Redis commands, and a `sentinel`
+//! endpoint for Sentinel commands.
 
 use raft_commands::redis::link::TopicKind;
 use raft_commands::redis::{Reply, glob};

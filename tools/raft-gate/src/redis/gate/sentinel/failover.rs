@@ -1,4 +1,4 @@
-//! Makes Sentinel clients fail over to another gate (proxy instance).
+//! Makes Sentinel clients fail over to another gate.
 //!
 //! Many clients look up the master again only when their connection closes. So a gate that has lost
 //! the leader disconnects them, just as Sentinel disconnects the clients of a master that it
@@ -11,8 +11,8 @@ use crate::redis::gate::environment::Environment;
 use crate::redis::gate::types::ClientId;
 
 impl Sentinel {
-    /// Closes the Sentinel port until the next *roster* (the leader's list of gates) arrives, since
-    /// the stale roster might name a failed master.
+    /// Closes the Sentinel port until the next roster arrives, since the stale roster might name a
+    /// failed master.
     pub(super) fn on_roster_lost(&mut self, context: &mut BlockingContext<'_>) {
         self.is_roster_stale = true;
         for id in context.clients.clients_on_sentinel_port() {

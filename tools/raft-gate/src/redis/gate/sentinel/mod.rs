@@ -1,9 +1,9 @@
-//! Redis Sentinel emulation, with which clients find a working *gate* (proxy instance).
+//! Redis Sentinel emulation, with which clients find a working gate.
 //!
 //! All gates can write, so disagreement about the master can't harm data. But some clients
 //! reconnect whenever any sentinel reports a different master. So on the Sentinel port, all gates
-//! report the first gate in the *roster*, the leader's list of gates. The data port can serve
-//! `SENTINEL` too, and there a gate reports itself.
+//! report the first gate in the *roster*, the leader's list of the gates that have that port. The
+//! data port can serve `SENTINEL` too, and there a gate reports itself.
 
 mod confirmation;
 mod events;

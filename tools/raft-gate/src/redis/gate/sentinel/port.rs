@@ -1,7 +1,6 @@
 //! When the Sentinel port accepts connections, and its replies to `ROLE` and `INFO`.
 //!
-//! The *roster* is the leader's list of the gates (proxies) that have a Sentinel port. It is
-//! *stale* if no leader has confirmed it within the timeout.
+//! The roster is *stale* if no leader has confirmed it within the timeout.
 
 use bytes::Bytes;
 use raft_commands::redis::Reply;

@@ -1,8 +1,8 @@
 //! The subcommands of `SENTINEL`. The maps in their replies contain only strings, and the field
 //! order matters because the Predis client finds fields by position.
 //!
-//! The *roster* is the leader's list of gates. On the Sentinel port, every gate reports the first
-//! gate of the roster as the master. On the data port, a gate reports itself.
+//! On the Sentinel port, every gate reports the first gate of the roster as the master. On the data
+//! port, a gate reports itself.
 
 use std::time::Duration;
 

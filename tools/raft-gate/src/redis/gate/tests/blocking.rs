@@ -1,5 +1,4 @@
-//! Tests of blocking commands and subscriptions. The tests play the leader's side of the link, the
-//! connection over which the gate registers blocked clients and subscribers.
+//! Tests of blocking commands and subscriptions. The tests play the leader's side of the link.
 //!
 //! Expected replies are RESP with spaces for line ends: `*2 $1 k $1 a` is the array `["k", "a"]`, `:1` an
 //! integer, `*-1` and `_` are nil, and `>3` begins a push of three elements.
@@ -27,8 +26,8 @@ impl Harness {
         all_changes
     }
 
-    /// Opens the link at a new leader, which confirms all subscriptions. Returns the *tickets* (the
-    /// blocked clients' positions in the wait queue) that the gate registers there.
+    /// Opens the link at a new leader, which confirms all subscriptions. Returns the tickets that
+    /// the gate registers there.
     pub(super) fn open_link(&mut self) -> Vec<WaitTicket> {
         self.gate.on_link_opened(USER);
         let to_ticket = |change| {

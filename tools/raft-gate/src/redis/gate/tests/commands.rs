@@ -1,8 +1,7 @@
 //! Tests of commands and their replies, as Redis clients see them. Expected replies are RESP with
 //! spaces for line ends.
 //!
-//! `RAFT.ONCE session seq command` executes a command exactly once. A *direct* batch is one store
-//! transaction; in an *executed* batch, the leader runs each command.
+//! `RAFT.ONCE session seq command` executes a command exactly once.
 
 use raft_state::kv::{Action, Comparand, CompareOp, Condition, Operation};
 

@@ -1,5 +1,5 @@
-//! The test harness: a gate (the Redis proxy's state machine) that is backed by an in-memory store
-//! instead of a cluster.
+//! The test harness: the gate's state machine, which is backed by an in-memory store instead of a
+//! cluster.
 
 mod admin;
 mod blocking;

@@ -1,6 +1,5 @@
 //! Tests of client-side caching (`CLIENT TRACKING`). The tests play the leader's side of the link,
-//! the connection that carries change notifications, and control the order of notifications and
-//! responses.
+//! and control the order of notifications and responses.
 
 use raft_commands::redis::link::{ChangeCause, ChangedKey, LinkNotification};
 use raft_model::Index;

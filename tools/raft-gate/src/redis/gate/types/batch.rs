@@ -4,7 +4,7 @@
 //! accumulated. This batching is what makes the gate fast.
 //!
 //! A *direct* batch is a single store transaction, to which each command adds *steps*. All other
-//! batches consist of *calls*: Redis commands that the leader executes.
+//! batches consist of calls.
 //!
 //! A batch grows in its user's outbox until it is sent. It keeps a [`BatchItem`] for each command.
 //! The cluster responds to steps and calls in order, so the items map each response to its client:

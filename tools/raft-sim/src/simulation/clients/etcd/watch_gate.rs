@@ -1,9 +1,9 @@
-//! A simulated gate (etcd proxy) that serves watches to a few [`WatchClient`]s. It runs the real
-//! [`WatchFeed`] of `raft-gate`, which implements the watch logic without sockets or clocks.
+//! A simulated gate that serves watches to a few [`WatchClient`]s. It runs the real [`WatchFeed`]
+//! of `raft-gate`, which implements the watch logic without sockets or clocks.
 //!
-//! The gate has no connection of its own. It belongs to a *worker*, a simulated client that
-//! forwards the gate's requests to the nodes one at a time. Each request is a [`GateTask`], and
-//! moves through three fields:
+//! The gate has no connection of its own. It belongs to a worker, which forwards the gate's
+//! requests to the nodes one at a time. Each request is a [`GateTask`], and moves through three
+//! fields:
 //!
 //! 1. `pending`: the feed or a client needs a response from the cluster.
 //! 2. `in_flight`: [`WatchGate::next_request`] has picked the task at random and given it to the

@@ -1,5 +1,4 @@
-//! The production I/O of the *archiver*, which runs the continuous backup: real nodes, clocks and
-//! encryption keys.
+//! The production I/O of the archiver: real nodes, clocks and encryption keys.
 
 use std::sync::mpsc::Sender;
 use std::sync::{Mutex, MutexGuard, Once};

@@ -1,5 +1,4 @@
-//! Prints the archiver's events as text or JSON. The *archiver* writes the continuous backup: it
-//! copies full backups and log entries to the *target*, where the archive is stored.
+//! Prints the archiver's events as text or JSON.
 
 use raft_archive::WallTime;
 use raft_archive::archiver::{ArchiverConfig, ArchiverEvent};

@@ -1,7 +1,7 @@
 //! `backup verify`: report what is wrong with an archive, what can still be restored, and what to
 //! do.
 //!
-//! An archive holds full backups and log files. It starts a new *timeline* whenever the cluster is
+//! An archive holds full backups and log files. It starts a new timeline whenever the cluster is
 //! rolled back, and each timeline is verified separately.
 
 mod verifier;

@@ -1,6 +1,6 @@
-//! Verifies one timeline of an archive (the files between two rollbacks of the cluster) by reading
-//! every file and replaying all entries. The replayed state hash must match the cluster's hash at
-//! each recorded checkpoint, and the hash of each full backup.
+//! Verifies one timeline of an archive by reading every file and replaying all entries. The
+//! replayed state hash must match the cluster's hash at each recorded checkpoint, and the hash of
+//! each full backup.
 
 use std::collections::{BTreeMap, VecDeque};
 
