@@ -23,7 +23,8 @@ cargo() {
 trap 'kill -9 $(jobs -p) || true; wait; tail node-*.log >&2' EXIT
 "#;
 
-const PAGES_WITH_RUST: [&str; 3] = [
+const PAGES_WITH_RUST: [&str; 4] = [
+    "README.md",
     "docs/guide/how-to/rust-client.md",
     "docs/guide/reference/custom-state-machines.md",
     "docs/guide/tutorials/embedding.md",

@@ -124,14 +124,16 @@ fn readme_and_tutorial_work_on_one_host() {
     let output = host.run_commands(&format!("cd /\n{next_commands}"));
     assert_eq!(output.lines().filter(|line| *line == "hello").count(), 2, "{output}");
 
-    let ["tools/run\n", usage_block, "cargo test\n", redis_block] = shell_blocks(README)[..] else {
-        panic!("the README's commands have changed: {:?}", shell_blocks(README))
+    let blocks = shell_blocks(README);
+    let ["tools/run\n", "cargo test\n", usage_blocks @ ..] = &blocks[..] else {
+        panic!("the README's commands have changed: {blocks:?}")
     };
     // Five debug builds that run alongside other tests can't handle the full load.
-    let usage_block = usage_block.replace("bench put", "bench put --clients 2 --depth 2");
-    let output = host.run_commands(&(usage_block + redis_block));
+    let usage = usage_blocks.concat().replace("bench put", "bench put --clients 2 --depth 2");
+    let output = host.run_commands(&usage);
     assert_eq!(output.lines().filter(|line| *line == "hello").count(), 2, "{output}");
     assert_contains(&output, &[r#"put   "greeting" = "hello""#, "put  5 nodes", "  throughput "]);
+    assert_eq!(host.run_commands("redis-cli -p 6390 dbsize"), "1\n");
 
     let (tutorial, _) =
         TUTORIAL.split_once("## Three hosts").expect("the tutorial should have the heading");
