@@ -72,8 +72,7 @@ fn state_hash_covers_sessions_settings_and_feature_level() {
 /// introduced the previous level, the message would name the node's own version.
 #[test]
 fn newest_feature_level_has_a_distinct_version() {
-    const COMPATIBILITY_DOC: &str =
-        include_str!("../../../../docs/guide/reference/compatibility.md");
+    const COMPATIBILITY_DOC: &str = include_str!("../../../../docs/guide/how-to/upgrade.md");
     let previous_version = crate::machine::checkpoint::min_version_for_level(FEATURE_LEVEL - 1);
     assert_ne!(previous_version, FEATURE_LEVEL_SINCE);
 
