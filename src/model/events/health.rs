@@ -82,8 +82,7 @@ text_enum! {
         BadRead = "bad_read",
 
         // Capacity
-        /// Clients have been writing more than the network, the disks or the state machine can take
-        /// for 2 s. See [Overload](limits.md#overload).
+        /// The leader has been [overloaded](limits.md#overload) for 2 s.
         Overloaded = "overloaded",
         /// The data has reached 90 % of [what the volume can hold](limits.md#disk).
         DiskLow = "disk_low",

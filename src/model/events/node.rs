@@ -54,7 +54,7 @@ events! {
             => "waiting to bootstrap: {detail}";
         /// The node waits to be added to an existing cluster.
         WaitingToJoin "waiting_to_join" Info [detail: safe] => "waiting to join: {detail}";
-        /// The node creates the bootstrap entry, the first log entry of a new cluster.
+        /// The node creates the bootstrap entry.
         Founding "founding" Info [detail: safe] => "bootstrapping {detail}";
         /// The node has accepted a bootstrap entry from another node.
         FoundingAccepted "founding_accepted" Info [detail: safe]

@@ -66,19 +66,12 @@ fn describe_allowed_values<T>(kind: &ValueKind<T>) -> String {
 const INTRODUCTION: &str = "\
 # raft.ini
 
-raft.ini configures `raft`, `raft-ctl` and `raft-gate`. Use the same file on every host. After
-bootstrap, the membership is stored in the cluster's log, and the file only supplies addresses and
-settings. `raft --check-config` prints each effective value with its origin, or lists all errors:
+raft.ini configures `raft`, `raft-ctl` and `raft-gate`. Use the same file on every host.
+`raft -c raft.ini --check-config` prints each effective value with its origin, or lists all errors.
+After bootstrap, the membership is stored in the cluster's log, and the file only supplies addresses
+and settings.
 
-```console
-$ raft -c raft.ini --check-config
-[Cluster]
-; raft.ini:22
-Debug = False
-...
-```
-
-This page is generated from `src/ops/config/`. Each key is followed by its allowed values and its default.
+<!-- This page is generated from src/ops/config/. -->
 
 ## Format
 
@@ -92,7 +85,6 @@ The file is UTF-8, at most 256 KiB long, in the format of Python's `configparser
 - A switch is `True`, `yes`, `on` or `1`, or `False`, `no`, `off` or `0`.
 - A duration is a whole number with `ms` (the default), `s`, `m`, `h` or `d`.
 - A size is a whole number with `B` (the default), `KiB` to `TiB`, or the decimal `KB` to `TB`.
-- A duration or size without a unit causes a warning if it is far below the key's default.
 - Relative paths start at the working directory.
 
 ## Overriding the file
@@ -102,8 +94,7 @@ Flags override the environment, which overrides the file.
 - A flag looks like `--set Cluster.ElectionTimeout=2s` or `--set Node.A.Port=4000`. If you omit
   the node's label (`A`), the flag applies to the node being started. The last flag for a key wins.
 - A variable looks like `RAFT_CLUSTER_ELECTIONTIMEOUT` or `RAFT_NODE_A_PORT`, with `_` for any
-  punctuation. A variable that names an unknown key only causes a warning, as do the service
-  variables that Kubernetes and Docker set.
+  punctuation. A variable that names an unknown key only causes a warning.
 
 ## Nodes in the environment
 

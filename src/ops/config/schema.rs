@@ -85,8 +85,8 @@ pub(super) const STORAGE_KEYS: &[KeySpec<StorageSection>] = &[
         name: "MinFreeSpace",
         default: KeyDefault::Text("256MiB"),
         kind: ValueKind::Size(|storage| &mut storage.log.min_free_space, 0..=TIB),
-        doc: "The disk space that the log and the snapshots leave free. Writes that would need \
-              this space are rejected.",
+        doc: "The disk space that the log and the snapshots leave free. Writes that would need it \
+              are rejected.",
     },
     KeySpec {
         name: "MaxMemory",
@@ -99,8 +99,7 @@ pub(super) const STORAGE_KEYS: &[KeySpec<StorageSection>] = &[
             format: |storage| storage.max_memory.map(values::format_size),
         },
         doc: "The node's [memory limit](limits.md#memory). Set it if other programs on the host \
-              need much memory. With `raft --all`, the default is divided among the nodes. \
-              A value above the host's or cgroup's memory causes a warning.",
+              need much memory. With `raft --all`, the default is divided among the nodes.",
     },
 ];
 
@@ -260,7 +259,7 @@ pub(super) const NODE_KEYS: &[KeySpec<NodeSection>] = &[
             },
             format: |node| Some(node.label.clone()),
         },
-        doc: "Optional. If set, it must match the label in the section's name.",
+        doc: "If set, it must match the label in the section's name.",
     },
     KeySpec {
         name: "Id",
@@ -270,7 +269,7 @@ pub(super) const NODE_KEYS: &[KeySpec<NodeSection>] = &[
             store: |node, text| values::parse_node_id(text).map(|id| node.id = Some(id)),
             format: |node| node.id.map(|id| id.to_string()),
         },
-        doc: "Optional. If set, it must match the node's number in [Nodes].",
+        doc: "If set, it must match the node's number in [Nodes].",
     },
     KeySpec {
         name: "Host",
@@ -300,8 +299,7 @@ pub(super) const NODE_KEYS: &[KeySpec<NodeSection>] = &[
             store: |node, index| node.role = [Role::Voter, Role::Learner][index],
             selected_index: |node| usize::from(node.role == Role::Learner),
         },
-        doc: "The node's initial role. A learner replicates the data, but doesn't vote. This key \
-              applies only at bootstrap, or when AutoJoin adds the node.",
+        doc: "The node's role at bootstrap, or when AutoJoin adds it.",
     },
     KeySpec {
         name: "Priority",

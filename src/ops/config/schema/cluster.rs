@@ -56,8 +56,8 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
             },
             format: |section| Some(section.cluster.name.clone()),
         },
-        doc: "The cluster's name. Nodes reject peers with another name, which keeps clusters apart \
-              if addresses are mixed up.",
+        doc: "Nodes reject peers with another name, which keeps clusters apart if addresses are \
+              mixed up.",
     },
     KeySpec {
         name: "ClusterId",
@@ -69,8 +69,8 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
             },
             format: |section| section.cluster.cluster_id.map(|id| id.to_string()),
         },
-        doc: "The cluster's id. Nodes, gates and `raft-ctl` reject a cluster with another id. If \
-              this key is set, a cluster bootstraps only when all nodes are up.",
+        doc: "Nodes, gates and `raft-ctl` reject a cluster with another id. If this key is set, a \
+              cluster bootstraps only when all nodes are up.",
     },
     KeySpec {
         name: "AutoJoin",
@@ -102,9 +102,9 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
             },
             format: |section| section.max_feature_level.map(|level| level.to_string()),
         },
-        doc: "Caps the cluster's feature level (the set of commands that its log may contain), so \
-              that you can [downgrade](../how-to/upgrade.md#downgrade) after an upgrade. The \
-              lowest value among the members applies.",
+        doc: "Caps the cluster's feature level, so that you can \
+              [downgrade](../how-to/upgrade.md#downgrade) after an upgrade. The lowest value \
+              among the members applies.",
     },
     KeySpec {
         name: "MaxArchiveAge",
@@ -227,8 +227,8 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
             |section| &mut section.cluster.max_unpersisted_bytes,
             MAX_ENTRY_BYTES as u64..=16 * GIB,
         ),
-        doc: "The maximum size of the entries that are waiting to be written to disk. Beyond it, \
-              further writes wait. It must be at least MaxBatchBytes.",
+        doc: "Further writes wait while this much is waiting to be written to disk. It must be at \
+              least MaxBatchBytes.",
     },
     KeySpec {
         name: "RecentBytes",
@@ -251,8 +251,7 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
             },
             format: |section| section.cluster.node_count.map(|count| count.to_string()),
         },
-        doc: "Guards against a forgotten node: the file is rejected if [Nodes] lists a different \
-              number of nodes.",
+        doc: "The file is rejected if [Nodes] lists a different number of nodes.",
     },
 ];
 
