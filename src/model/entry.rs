@@ -38,7 +38,7 @@ impl EntryKind {
     pub const SETTINGS: EntryKind = EntryKind(4);
     /// A checkpoint: every replica reports the hash of its state after this entry.
     pub const CHECKPOINT: EntryKind = EntryKind(5);
-    /// Raises the cluster's feature level; see docs/guide/reference/compatibility.md.
+    /// Raises the cluster's feature level; see docs/guide/how-to/upgrade.md.
     pub const FEATURE_LEVEL: EntryKind = EntryKind(6);
     /// A client's update to users and roles.
     pub const PERMISSIONS: EntryKind = EntryKind(7);

@@ -119,7 +119,7 @@ pub enum ConnectionKind {
 pub struct PeerInfo {
     /// The supported protocol versions.
     pub protocol: VersionRange,
-    /// The supported feature levels; see docs/guide/reference/compatibility.md.
+    /// The supported feature levels; see docs/guide/how-to/upgrade.md.
     pub features: VersionRange,
     /// The cluster id. `None` if the sender isn't in a cluster yet.
     pub cluster: Option<ClusterId>,

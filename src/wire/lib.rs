@@ -123,7 +123,7 @@ pub const MAX_BULK_FRAME_BYTES: usize = 64 << 10;
 /// effects are logged.
 pub const MAX_REDIS_BATCH_BYTES: usize = 17 << 20;
 
-/// The feature level (see docs/guide/reference/compatibility.md) from which all nodes accept Redis batches that
+/// The feature level (see docs/guide/how-to/upgrade.md) from which all nodes accept Redis batches that
 /// exceed the entry size limit. Older nodes close the connection.
 pub const LARGE_REDIS_BATCH_LEVEL: u32 = 9;
 

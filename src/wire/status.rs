@@ -80,7 +80,7 @@ pub struct StatusReply {
     pub disk_ok: bool,
     /// The 99th percentile of recent sync latencies. `None` if there were no syncs.
     pub sync_p99: Option<Duration>,
-    /// The feature level of the cluster; see docs/guide/reference/compatibility.md.
+    /// The feature level of the cluster; see docs/guide/how-to/upgrade.md.
     pub feature_level: u32,
     /// The state hash at the latest checkpoint.
     pub state_hash: u128,

@@ -36,12 +36,12 @@ events! {
         CertificateEnds "certificate_ends" Warn [detail];
         /// The gate can write to the cluster.
         ClusterServes "cluster_serves" Info [level, name];
-        /// The gate [can't write](health-checks.md#gate-health) to the cluster.
+        /// The gate [can't write](../how-to/monitoring.md#gate-health) to the cluster.
         ClusterWaits "cluster_waits" Warn [reason];
         /// The cluster's feature level is too low for most commands.
         ClusterOutdated "cluster_outdated" Warn [detail, level, name, needed];
         /// The reachable nodes belong to
-        /// [a different cluster](../how-to/backup.md#clients-stay-with-their-cluster). The gate
+        /// [a different cluster](../how-to/recovery.md#clients-stay-with-their-cluster). The gate
         /// rejects all requests until the original cluster returns or you restart the gate.
         ClusterReplaced "cluster_replaced" Error [detail, reason];
         /// The cluster's log has become shorter.

@@ -27,7 +27,7 @@ text_enum! {
         Replaying = "replaying",
         /// The node is more than 1,000 entries and more than 5 s behind.
         Lagging = "lagging",
-        /// The node isn't [in sync](health-checks.md#in-sync), so it wouldn't count towards a
+        /// The node isn't [in sync](../how-to/monitoring.md#in-sync), so it wouldn't count towards a
         /// commit.
         OutOfSync = "out_of_sync",
         /// Two running members have no connection to each other.

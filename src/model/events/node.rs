@@ -38,7 +38,7 @@ events! {
         /// The data directory is empty, but a neighbouring directory has data. Check the node's
         /// number.
         DataElsewhere "data_elsewhere" Error [detail: safe];
-        /// A restore couldn't [skip log indexes](../how-to/backup.md#indexes-after-a-restore).
+        /// A restore couldn't [skip log indexes](../how-to/restore.md#indexes-after-a-restore).
         IndexesReused "indexes_reused" Warn [detail: safe];
         /// The node begins to shut down.
         Stopping "stopping" Info [detail: safe] => "stopping: {detail}";
@@ -78,12 +78,13 @@ events! {
             => "entry {index} sets the members: {members}";
         /// The replicated cluster settings have changed.
         SettingsChanged "settings_changed" Info [detail: safe];
-        /// The cluster's [feature level](compatibility.md) has changed.
+        /// The cluster's [feature level](../how-to/upgrade.md#feature-levels) has changed.
         FeatureLevel "feature_level" Info [level] => "the cluster uses feature level {level}";
     }
 
     "### Copied data directories" {
-        /// The node doesn't vote, because its directory is [an old copy](../how-to/copies.md).
+        /// The node doesn't vote, because its directory is
+        /// [an old copy](../how-to/recovery.md#old-disk-images).
         Regressed "regressed" Error [detail: safe];
         /// The node doesn't vote, because its directory may be an old copy.
         Suspended "suspended" Warn [detail: safe];
@@ -93,14 +94,14 @@ events! {
         SecondClaimant "second_claimant" Warn [detail: safe];
         /// A node of another cluster with the same name uses a member's node number.
         OtherCluster "other_cluster" Warn [detail: safe];
-        /// The node has [quarantined](../how-to/copies.md#quarantined-data) a superseded data
+        /// The node has [quarantined](../how-to/recovery.md#quarantined-data) a superseded data
         /// directory.
         DirectorySetAside "directory_set_aside" Warn [detail: safe];
         /// The node has quarantined log entries that the cluster lacks:
-        /// [writes were lost](../how-to/copies.md#lost-writes).
+        /// [writes were lost](../how-to/recovery.md#lost-writes).
         EntriesSetAside "entries_set_aside" Error [detail: safe];
         /// The node has kept a copy of a log that is
-        /// [too old to compare](../how-to/copies.md#a-log-that-is-too-old-to-compare) with the
+        /// [too old to compare](../how-to/recovery.md#a-log-that-is-too-old-to-compare) with the
         /// leader's.
         LogUnverified "log_unverified" Warn [detail: safe];
     }

@@ -166,7 +166,7 @@ pub(super) const GATE_KEYS: &[KeySpec<GateConfig>] = &[
         default: KeyDefault::Absent("no TLS"),
         kind: ValueKind::File(|gate| &mut gate.certificate),
         doc: "The gate's certificate, followed by any intermediate CAs. Clients [must then use \
-              TLS](../how-to/redis.md#tls).",
+              TLS](../how-to/gates.md#tls).",
     },
     KeySpec {
         name: "Key",

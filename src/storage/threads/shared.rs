@@ -19,7 +19,7 @@ const SPARE_COUNT: usize = 2;
 
 /// Spares are zero-filled, which speeds up later syncs, while the mean size of a block is below
 /// this. Larger blocks sync barely faster in a zero-filled segment, and filling writes everything
-/// twice. See docs/internals/performance.md for measurements.
+/// twice.
 const LARGE_BLOCK_BYTES: u64 = 32 << 10;
 
 /// Each step zero-fills a quarter of a spare, up to this many bytes.

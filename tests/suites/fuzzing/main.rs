@@ -1,6 +1,6 @@
 //! A bounded run of every fuzz target: first its corpus, then seeded mutations of the corpus.
 //! `FUZZ_SEED` sets the seed, `FUZZ_RUNS` the number of mutated inputs, and `FUZZ_TARGET` selects a
-//! single target. See docs/internals/fuzzing.md for longer runs.
+//! single target. See docs/internals/tests.md for longer runs.
 
 mod mutator;
 

@@ -27,7 +27,7 @@ class Server(Program):
         super().__init__(name, ["patroni", str(self.configuration)], directory, user)
 
     def settings(self, name: str, etcd: list[str]) -> dict[str, Any]:
-        """Returns what docs/guide/how-to/patroni.md configures, for loopback."""
+        """Returns what docs/guide/reference/etcd.md configures, for loopback."""
         binaries = subprocess.run(["pg_config", "--bindir"], check=True, capture_output=True)
         local = "127.0.0.1/32 trust"
         control = f"127.0.0.1:{self.control_port}"

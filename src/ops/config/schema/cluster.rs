@@ -86,7 +86,7 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
         kind: ValueKind::Bool(|section| &mut section.form_cluster),
         doc: "Allows nodes with empty data directories to bootstrap a new cluster. Turn it off \
               once your cluster exists, so that nodes with [unmounted \
-              volumes](../how-to/copies.md#missing-volumes) can't start a second one. `--restore` \
+              volumes](../how-to/recovery.md#missing-volumes) can't start a second one. `--restore` \
               works either way.",
     },
     KeySpec {
@@ -130,7 +130,7 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
             },
         },
         doc: "The node reports the health reason `archive_old` when the [continuous \
-              backup](../how-to/continuous-backup.md) is this far behind. Set this key if you run \
+              backup](../how-to/backup.md#continuous-backup) is this far behind. Set this key if you run \
               a continuous backup.",
     },
     KeySpec {

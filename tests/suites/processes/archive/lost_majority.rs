@@ -1,4 +1,4 @@
-//! Tests the procedures of docs/guide/how-to/lost-majority.md for an archive (see mod.rs) that is
+//! Tests the procedures of docs/guide/how-to/recovery.md for an archive (see mod.rs) that is
 //! ahead of the surviving node.
 
 use std::fs;

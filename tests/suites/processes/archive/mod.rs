@@ -1,4 +1,4 @@
-//! Tests of the continuous backup, as described in docs/guide/how-to/continuous-backup.md.
+//! Tests of the continuous backup, as described in docs/guide/how-to/backup.md.
 //!
 //! The archiver (`raft-ctl backup follow`) stores full backups ("bases" in its output) and log
 //! files in a target, which is a directory or an S3 bucket. The stored files are the archive. A

@@ -1,4 +1,4 @@
-//! Tests a standby (a set of learners in another region), following docs/guide/how-to/standby.md.
+//! Tests a standby (a set of learners in another region), following docs/guide/how-to/restore.md.
 
 use raft_model::MemberRole;
 use raft_test_cluster::harness::{Cluster, ClusterSpec, assert_contains, json_string_field};

@@ -1,4 +1,4 @@
-//! Tests the procedures of docs/guide/how-to/undo.md, which restore selected keys from a continuous backup into
+//! Tests the procedures of docs/guide/how-to/restore.md, which restore selected keys from a continuous backup into
 //! a running cluster. Redis and etcd clients check the results.
 
 use std::fs;

@@ -1,4 +1,4 @@
-//! Tests of recovery from a permanently lost majority, following docs/guide/how-to/lost-majority.md.
+//! Tests of recovery from a permanently lost majority, following docs/guide/how-to/recovery.md.
 //!
 //! The survivors start a new epoch that excludes the lost nodes. Exit code 6 means that a command
 //! or a node was rejected.

@@ -1,6 +1,6 @@
 //! The options of `backup`. Its archive consists of full backups (snapshots, called `base` on the
 //! command line) and the log entries that follow them. If the cluster is rolled back, the archive
-//! continues on a new timeline. See docs/guide/how-to/continuous-backup.md.
+//! continues on a new timeline. See docs/guide/how-to/backup.md.
 
 use std::ops::RangeInclusive;
 use std::path::PathBuf;

@@ -1,5 +1,5 @@
 //! The options of `recover`, which restarts a cluster after the permanent loss of its majority. See
-//! docs/guide/how-to/lost-majority.md.
+//! docs/guide/how-to/recovery.md.
 
 use std::path::PathBuf;
 

@@ -203,7 +203,7 @@ pub fn no_leader_error(context: &Context) -> CliError {
             format!("start raft on nodes {} or {last}, then `raft-ctl status`", rest.join(", "))
         }
         (None, false, []) if responses.len() > statuses.len() => {
-            "most voters have lost their data: see docs/guide/how-to/lost-majority.md".to_owned()
+            "most voters have lost their data: see docs/guide/how-to/recovery.md".to_owned()
         }
         _ => "an election is probably in progress: try again, or see `raft-ctl status`".to_owned(),
     };

@@ -1,4 +1,4 @@
-//! Tests of `recover`, which rebuilds a cluster that has lost its majority (docs/guide/how-to/lost-majority.md).
+//! Tests of `recover`, which rebuilds a cluster that has lost its majority (docs/guide/how-to/recovery.md).
 //! The data directories are written by the real storage layer. A *survey* is a summary of one data
 //! directory, from which a plan can be computed.
 //!

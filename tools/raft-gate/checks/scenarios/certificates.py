@@ -1,4 +1,4 @@
-"""Kubernetes with the set-up of docs/guide/how-to/kubernetes.md: TLS everywhere, and a user with a role."""
+"""Kubernetes with the set-up of docs/guide/reference/etcd.md: TLS everywhere, and a user with a role."""
 
 from . import kubernetes
 from .store import Raft, Store

@@ -1,4 +1,4 @@
-//! Tests of an archive in an S3 bucket, as described in docs/guide/how-to/object-stores.md.
+//! Tests of an archive in an S3 bucket, as described in docs/guide/how-to/backup.md.
 
 mod connections;
 mod credentials;

@@ -1,5 +1,5 @@
 //! `recover apply`: apply a recovery plan to one data directory after another, which starts a new
-//! epoch in each. See docs/guide/how-to/lost-majority.md.
+//! epoch in each. See docs/guide/how-to/recovery.md.
 
 use std::fs;
 use std::os::unix::ffi::OsStrExt;

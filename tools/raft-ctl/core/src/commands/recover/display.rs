@@ -187,7 +187,7 @@ fn archive_advice(plan: &RecoveryPlan) -> String {
     format!(
         "first: if you have a continuous backup, run `raft-ctl backup ls TARGET`. If the archive \
          ends after entry {}, or in a term after {}, it has writes that this plan loses: restore \
-         it instead, as docs/guide/how-to/lost-majority.md says",
+         it instead, as docs/guide/how-to/recovery.md says",
         plan.last.index, plan.last.term
     )
 }
