@@ -17,7 +17,7 @@ use super::{FrameKind, TrafficKind};
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum WireError {
     /// The stream doesn't start with a handshake message, so it uses a different protocol.
-    #[error("the other side {0}; this port speaks raft's own protocol only")]
+    #[error("the other side {0}, but raft's own protocol was expected")]
     Foreign(ForeignProtocol),
     /// Unexpected handshake message: a hello arrived instead of a hello reply, or vice versa.
     #[error("received {found} instead of {expected}")]
