@@ -1,4 +1,4 @@
-//! Tests that restore a new cluster from a backup, following docs/guide/how-to/backup.md.
+//! Tests that restore a new cluster from a backup, following docs/guide/how-to/restore.md.
 //!
 //! A node exits with 2 on a usage error, 6 if its directory is rejected, 65 on corrupt data, and 78
 //! on a configuration error.

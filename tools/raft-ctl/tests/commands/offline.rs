@@ -423,6 +423,11 @@ fn events_of_stopped_node_are_read_without_config() {
     assert!(run_events(&[]).stdout.starts_with(text));
     assert_eq!(run_events(&["--level", "warn"]).stdout, "");
 
+    fs::write(path.join("events.jsonl"), event_line(3, "stopped")).unwrap();
+    let plot = path.join("plot.svg");
+    assert_eq!(run_events(&["--level", "warn", "--plot", plot.to_str().unwrap()]).code, 0);
+    assert!(fs::read_to_string(plot).unwrap().contains("Node 3 stops."));
+
     let output = raft_ctl(&["events", "/no/such/directory", "--json"], b"");
     assert!(output.code == 2 && output.stdout.contains("\"code\":\"usage\""), "{output:?}");
 }

@@ -196,7 +196,7 @@ mod tests {
             let events = start.iter().chain(later);
             let events: Vec<Event> =
                 events.map(|(node, fields)| test_event(*node, 0, (1, "leader"), fields)).collect();
-            render_svg(&events).contains("Node 1 is killed")
+            render_svg(&events).contains("Node 1 seems to have been killed")
         };
         let closed_port =
             (2, r#""leader_silent","leader":1,"reason":"the leader's port is closed""#);
@@ -232,7 +232,7 @@ mod tests {
             rows.iter().map(|row| format!("{} {}", row.node, row.action)).collect();
         let expected = [
             "1 has the votes of a majority and leads term 1",
-            "1 is killed, or crashes",
+            "1 seems to have been killed",
             "2 loses its connection to node 1",
             "2 has no leader. It asks who would vote for it in term 2",
             "2 begins term 2 and asks for votes",

@@ -201,7 +201,9 @@ pub(super) fn run(
     }
     let (ClusterEvents { mut events, missing, .. }, sources) = collect(global, &args.directories)?;
     events.sort_by_key(|event| event.time);
-    events.retain(|event| event.level <= args.level);
+    // Without the informational events, a plot would show a shutdown as a kill.
+    let level = if args.plot.is_some() { args.level.max(Level::Info) } else { args.level };
+    events.retain(|event| event.level <= level);
     if let Some(since) = args.since {
         events.retain(|event| event.time >= since);
     } else if args.follow {

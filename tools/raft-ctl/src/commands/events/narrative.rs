@@ -79,8 +79,8 @@ pub(super) fn build_rows(events: &[Event]) -> Vec<NarrativeRow<'_>> {
             if !is_first_loss {
                 continue;
             }
-            if roles.contains_key(&peer) && has_crashed(peer, &events[index..]) {
-                let action = "is killed, or crashes".to_owned();
+            if roles.contains_key(&peer) && seems_killed(peer, &events[index..]) {
+                let action = "seems to have been killed".to_owned();
                 let crash = NarrativeRow::new(event, DisplayRole::Down, action);
                 rows.push(NarrativeRow { node: peer, ..crash });
             }
@@ -96,9 +96,10 @@ pub(super) fn build_rows(events: &[Event]) -> Vec<NarrativeRow<'_>> {
     rows
 }
 
-/// Whether the events since the loss of a connection to `node` show that it exited without shutting
-/// down. A node that shuts down, or is only cut off, records further events.
-fn has_crashed(node: NodeId, later_events: &[Event]) -> bool {
+/// Whether the events since the loss of a connection to `node` suggest that it exited without
+/// shutting down. A node that shuts down, or is only cut off, records further events. This is no
+/// proof, because those events may be missing.
+fn seems_killed(node: NodeId, later_events: &[Event]) -> bool {
     if let Some(next) = later_events.iter().find(|event| event.node == node) {
         return next.kind() == Some(LogEvent::NodeStarted);
     }
