@@ -190,6 +190,18 @@ mod tests {
     }
 
     #[test]
+    fn vote_precedes_its_effects_in_the_same_millisecond() {
+        let events = [
+            test_event(1, 0, (1, "follower"), r#""leader","leader":2"#),
+            test_event(2, 0, (1, "candidate"), r#""role""#),
+            test_event(2, 0, (1, "leader"), r#""role""#),
+            test_event(3, 0, (1, "follower"), r#""voted","candidate":2"#),
+        ];
+        let nodes: Vec<u16> = build_rows(&events).iter().map(|row| row.node.number()).collect();
+        assert_eq!(nodes, [2, 3, 2, 1]);
+    }
+
+    #[test]
     fn crash_is_shown_only_with_evidence() {
         let shows_crash = |later: &[(u16, &str)]| {
             let start = [(1, r#""role""#), (2, r#""connection_dropped","peer":1"#)];
@@ -224,8 +236,10 @@ mod tests {
             (3, 2, "follower", "leader", ",\"leader\":2"),
             (1, 0, "forming", "node_started", ""),
         ];
+        let mut millis = 0;
         let events = events.map(|(node, term, role, name, detail)| {
-            test_event(node, 0, (term, role), &format!("\"{name}\"{detail}"))
+            millis += 1;
+            test_event(node, millis, (term, role), &format!("\"{name}\"{detail}"))
         });
         let rows = build_rows(&events);
         let actions: Vec<String> =

@@ -93,7 +93,29 @@ pub(super) fn build_rows(events: &[Event]) -> Vec<NarrativeRow<'_>> {
         roles.insert(event.node, row.role);
         rows.push(row);
     }
-    rows
+    put_causes_first(rows)
+}
+
+/// Orders the rows of the same millisecond, in which a whole election can fit, by how far the
+/// election has come. Each node's rows keep their order.
+fn put_causes_first(rows: Vec<NarrativeRow<'_>>) -> Vec<NarrativeRow<'_>> {
+    let mut progress_of = BTreeMap::new();
+    let with_progress = rows.into_iter().map(|row| {
+        let stage = match row.event.kind() {
+            Some(LogEvent::Voted) => 1,
+            _ if row.role == DisplayRole::Leader => 2,
+            Some(LogEvent::Leader) => 3,
+            _ => 0,
+        };
+        let progress = progress_of.entry(row.event.node).or_default();
+        *progress = (row.event.term, stage).max(*progress);
+        (*progress, row)
+    });
+    let mut rows: Vec<_> = with_progress.collect();
+    for simultaneous in rows.chunk_by_mut(|(_, a), (_, b)| a.event.time == b.event.time) {
+        simultaneous.sort_by_key(|(progress, _)| *progress);
+    }
+    rows.into_iter().map(|(_, row)| row).collect()
 }
 
 /// Whether the events since the loss of a connection to `node` suggest that it exited without
