@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn vote_precedes_its_effects_in_the_same_millisecond() {
+    fn vote_precedes_its_effects_in_the_same_secondsecond() {
         let events = [
             test_event(1, 0, (1, "follower"), r#""leader","leader":2"#),
             test_event(2, 0, (1, "candidate"), r#""role""#),
@@ -236,10 +236,10 @@ mod tests {
             (3, 2, "follower", "leader", ",\"leader\":2"),
             (1, 0, "forming", "node_started", ""),
         ];
-        let mut millis = 0;
+        let mut seconds = 0;
         let events = events.map(|(node, term, role, name, detail)| {
-            millis += 1;
-            test_event(node, millis, (term, role), &format!("\"{name}\"{detail}"))
+            seconds += 1;
+            test_event(node, seconds, (term, role), &format!("\"{name}\"{detail}"))
         });
         let rows = build_rows(&events);
         let actions: Vec<String> =
