@@ -139,7 +139,9 @@ fn draw_lane(svg: &mut Svg, x: f64, rows: &[NarrativeRow<'_>], node: NodeId) {
         let lost_row = (start..end).find(reports_node_lost);
         // A killed node doesn't record its exit. It counts as down from when a peer lost the
         // connection to it, but only if its next event is a start, or if it has no further events.
-        let down_row = if ends_with_restart {
+        let down_row = if rows[start].role == DisplayRole::Down {
+            end
+        } else if ends_with_restart {
             lost_row.unwrap_or(start)
         } else if end == bottom {
             lost_row.unwrap_or(end)
