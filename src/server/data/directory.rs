@@ -139,7 +139,8 @@ pub(crate) fn open(
                 open_and_recover(
                     RealDisk,
                     config,
-                    OpenOptions { maps_all_appends, ..open_options(config, node, random) },
+                    open_options(config, node, random),
+                    maps_all_appends,
                     &path,
                     restore_path,
                     type_and_sink,
@@ -181,6 +182,7 @@ pub fn open_on_disk<D: Disk>(
         disk,
         config,
         open_options(config, node, random),
+        false,
         &directory,
         restore_path,
         (machine_type, SnapshotLoader::sink),
@@ -203,6 +205,7 @@ fn open_and_recover<D: Disk>(
     disk: D,
     config: &Config,
     options: OpenOptions,
+    maps_all_appends: bool,
     directory: &Path,
     restore_path: Option<&Path>,
     (machine_type, make_sink): (MachineType, SinkFactory),
@@ -215,6 +218,9 @@ fn open_and_recover<D: Disk>(
         open_storage(&disk, directory, &options, &machine_type, make_sink, can_resume)?;
     if let Some(custom_instance) = machine_type.custom_machine() {
         custom_machine::prepare(custom_instance, &outcome, &disk, directory, can_resume)?;
+    }
+    if maps_all_appends {
+        outcome.map_all_appends();
     }
     let has_resumed = resumed_state.is_some();
     let (data_dir, report) = match outcome {
@@ -384,7 +390,6 @@ pub(crate) fn open_options(
             SyncPolicy::Always => SyncMode::Always,
             SyncPolicy::None => SyncMode::Deferred,
         },
-        maps_all_appends: false,
         min_free_bytes: config.storage.min_free_space,
     }
 }

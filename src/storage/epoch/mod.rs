@@ -193,7 +193,6 @@ impl<D: Disk> LockedDirectory<D> {
             layout,
             lock,
             segment_bytes: 2 * FIRST_BLOCK_OFFSET,
-            maps_all_appends: false,
             min_free_bytes: 0,
             sync: SyncMode::Always,
             seed: plan.seed,

@@ -87,7 +87,6 @@ pub(super) fn open<D: Disk>(
             .segment_bytes
             .next_multiple_of(FIRST_BLOCK_OFFSET)
             .max(2 * FIRST_BLOCK_OFFSET),
-        maps_all_appends: options.maps_all_appends,
         min_free_bytes: options.min_free_bytes,
         sync: options.sync,
         seed: options.seed,

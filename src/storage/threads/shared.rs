@@ -37,7 +37,7 @@ pub(crate) struct SharedStorage<D: Disk> {
     max_segment_bytes: AtomicU64,
     pub(crate) min_free_bytes: u64,
     pub(crate) sync: SyncMode,
-    pub(crate) maps_all_appends: bool,
+    pub(crate) maps_all_appends: AtomicBool,
     /// The random seed for the salts of new segments.
     pub(crate) seed: u64,
     /// The in-memory index of the log's segments and entries.
@@ -69,7 +69,6 @@ pub(crate) struct SharedStorageParts<D: Disk> {
     pub(crate) segment_bytes: u64,
     pub(crate) min_free_bytes: u64,
     pub(crate) sync: SyncMode,
-    pub(crate) maps_all_appends: bool,
     pub(crate) seed: u64,
 }
 
@@ -82,7 +81,7 @@ impl<D: Disk> SharedStorage<D> {
             max_segment_bytes: AtomicU64::new(parts.segment_bytes),
             min_free_bytes: parts.min_free_bytes,
             sync: parts.sync,
-            maps_all_appends: parts.maps_all_appends,
+            maps_all_appends: AtomicBool::new(false),
             seed: parts.seed,
             log_map: Mutex::new(map),
             spares: Mutex::new(Vec::new()),

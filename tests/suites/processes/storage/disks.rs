@@ -34,26 +34,29 @@ fn large_appends_go_where_the_setting_says_and_survive_a_kill() {
     for (append, is_mapped) in [("auto", false), ("mapping", true)] {
         let mut cluster = cluster_with_append(append);
         cluster.start_all();
-        let value = "v".repeat(900_000);
-        cluster.client().put_until_acked("large", &value);
-        let leader = cluster.wait_for_leader();
-        cluster.wait_for_convergence();
-        wait_until("the leader's sync", || {
-            cluster.status(leader).is_some_and(|status| status.durable >= status.commit)
-        });
-        let threads =
-            fs::read_dir(format!("/proc/{}/task", cluster.node(leader).pid().as_raw_nonzero()))
-                .unwrap();
-        let read = |thread: &fs::DirEntry, file| {
-            fs::read_to_string(thread.path().join(file)).unwrap_or_default()
-        };
-        let log_thread = threads.flatten().find(|thread| read(thread, "comm") == "raft-log\n");
-        let written_by_calls = number_after(&read(&log_thread.unwrap(), "io"), "wchar:");
-        assert_eq!(written_by_calls < 900_000, is_mapped, "{written_by_calls}");
-        cluster.stop_all(Signal::KILL);
-        cluster.start_all();
-        cluster.wait_for_leader();
-        assert!(cluster.client().get("large") == Some(value));
+        // First in a new directory, then in a recovered one.
+        for letter in ["v", "w"] {
+            let value = letter.repeat(900_000);
+            cluster.client().put_until_acked("large", &value);
+            let leader = cluster.wait_for_leader();
+            cluster.wait_for_convergence();
+            wait_until("the leader's sync", || {
+                cluster.status(leader).is_some_and(|status| status.durable >= status.commit)
+            });
+            let threads =
+                fs::read_dir(format!("/proc/{}/task", cluster.node(leader).pid().as_raw_nonzero()))
+                    .unwrap();
+            let read = |thread: &fs::DirEntry, file| {
+                fs::read_to_string(thread.path().join(file)).unwrap_or_default()
+            };
+            let log_thread = threads.flatten().find(|thread| read(thread, "comm") == "raft-log\n");
+            let written_by_calls = number_after(&read(&log_thread.unwrap(), "io"), "wchar:");
+            assert_eq!(written_by_calls < 900_000, is_mapped, "{written_by_calls}");
+            cluster.stop_all(Signal::KILL);
+            cluster.start_all();
+            cluster.wait_for_leader();
+            assert!(cluster.client().get("large") == Some(value));
+        }
     }
 }
 

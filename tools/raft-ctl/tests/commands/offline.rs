@@ -71,7 +71,6 @@ pub(crate) fn open_data_dir(path: &Path) -> OpenOutcome<RealDisk> {
         seed: 7,
         segment_bytes: 1 << 20,
         sync: SyncMode::Always,
-        maps_all_appends: false,
         min_free_bytes: 0,
     };
     let mut make_sink =
