@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn vote_precedes_its_effects_in_the_same_secondsecond() {
+    fn vote_precedes_its_effects_in_the_same_millisecond() {
         let events = [
             test_event(1, 0, (1, "follower"), r#""leader","leader":2"#),
             test_event(2, 0, (1, "candidate"), r#""role""#),

@@ -103,6 +103,7 @@ fn put_causes_first(rows: Vec<NarrativeRow<'_>>) -> Vec<NarrativeRow<'_>> {
     let with_progress = rows.into_iter().map(|row| {
         let stage = match row.event.kind() {
             Some(LogEvent::Voted) => 1,
+            Some(LogEvent::Role) if row.role == DisplayRole::Follower => 1,
             _ if row.role == DisplayRole::Leader => 2,
             Some(LogEvent::Leader) => 3,
             _ => 0,
