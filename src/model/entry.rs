@@ -3,7 +3,7 @@
 use byteorder::{ByteOrder, LittleEndian};
 use bytes::{BufMut, BytesMut};
 
-use super::{ByteReader, DecodeError, Index, LogId, LogTime, Term};
+use super::{ByteReader, DecodeError, Index, LogId, LogTime, Term, crc32};
 
 /// The maximum size of an encoded entry, including its header: 8 MiB.
 ///
@@ -126,7 +126,7 @@ impl EntryHeader {
 
 /// Writes the checksum into an encoded entry.
 pub(super) fn write_checksum(entry: &mut [u8]) {
-    let crc = crc32fast::hash(&entry[CHECKSUMMED_START..]);
+    let crc = crc32([&entry[CHECKSUMMED_START..]]);
     entry[4..CHECKSUMMED_START].copy_from_slice(&crc.to_le_bytes());
 }
 
@@ -166,7 +166,7 @@ impl<'a> EntryRef<'a> {
     pub fn read(bytes: &'a [u8]) -> Result<EntryRef<'a>, EntryError> {
         let entry = EntryRef::read_unchecked(bytes)?;
         let found = entry.checksum();
-        let computed = crc32fast::hash(&entry.bytes[CHECKSUMMED_START..]);
+        let computed = crc32([&entry.bytes[CHECKSUMMED_START..]]);
         if found != computed {
             return Err(EntryError::Checksum { found, computed });
         }

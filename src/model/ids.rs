@@ -98,6 +98,7 @@ macro_rules! counter {
             ///
             /// At `u64::MAX`. No counter of a running cluster gets that far, and external input is
             /// checked against a smaller limit when it is decoded.
+            #[inline]
             #[must_use]
             pub const fn next(self) -> $name {
                 match self.0.checked_add(1) {

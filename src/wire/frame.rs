@@ -213,10 +213,7 @@ impl FrameBuilder {
 /// field.
 #[inline(always)]
 pub(super) fn checksum(frame: &[u8], checksummed_len: usize) -> u32 {
-    let mut hasher = crc32fast::Hasher::new();
-    hasher.update(&frame[..4]);
-    hasher.update(&frame[CHECKSUM_END..checksummed_len]);
-    hasher.finalize()
+    raft_model::crc32([&frame[..4], &frame[CHECKSUM_END..checksummed_len]])
 }
 
 /// A frame header whose kind, flags and length have been validated.

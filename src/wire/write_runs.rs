@@ -3,7 +3,7 @@
 
 use byteorder::{ByteOrder, LittleEndian};
 use bytes::{BufMut, BytesMut};
-use raft_model::{ByteReader, LogId};
+use raft_model::{ByteReader, LogId, crc32};
 
 use super::frame::{CHECKSUM_END, checksum};
 use super::reply::TAG_WRITE_RESULT;
@@ -98,7 +98,7 @@ impl WriteReplies {
         let (mut offset, finished) = (0, &mut out[start..]);
         while offset < self.frames.len() {
             let end = offset + LittleEndian::read_u32(&self.frames[offset..]) as usize;
-            let crc = crc32fast::hash(&self.frames[offset + 4..end]);
+            let crc = crc32([&self.frames[offset + 4..end]]);
             LittleEndian::write_u32(&mut finished[offset + 4..], crc);
             offset = end;
         }

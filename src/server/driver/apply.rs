@@ -101,15 +101,12 @@ impl Driver {
                     let response = &run.responses[applied.response.clone()];
                     self.respond_to_write(write, entry, applied.executed_by, response);
                 }
-                for retry in self.flow.take_retries(entry.id()).into_iter().flatten() {
-                    let (now, id) =
-                        (self.consensus.now(), applied.executed_by.unwrap_or(entry.id()));
-                    self.clients.complete_write(
-                        now,
-                        retry,
-                        id,
-                        &run.responses[applied.response.clone()],
-                    );
+                if let Some(retries) = self.flow.take_retries(entry.id()) {
+                    let id = applied.executed_by.unwrap_or(entry.id());
+                    let response = &run.responses[applied.response.clone()];
+                    for retry in retries {
+                        self.clients.complete_write(self.consensus.now(), retry, id, response);
+                    }
                 }
                 if applied.executed_by.is_none()
                     && let Some(result) = other_results.next()

@@ -76,6 +76,7 @@ pub fn check_command(bytes: &[u8], max_value_size: u64) -> Result<(), InvalidCom
 
 /// Validates a command like [`check_command`], and returns the feature level that the cluster must
 /// reach before the command may be proposed. Members that don't support this level can't decode it.
+#[inline]
 pub fn required_feature_level(
     bytes: &[u8],
     max_value_size: u64,
