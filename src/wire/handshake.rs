@@ -6,7 +6,7 @@
 //! - bytes 12..16: the CRC-32 of all other bytes of the message.
 
 use bytes::{BufMut, BytesMut};
-use raft_model::ByteReader;
+use raft_model::{ByteReader, crc32};
 
 use super::{ForeignProtocol, HELLO_MAGIC, HELLO_REPLY_MAGIC, MAX_HELLO_BYTES, WireError};
 
@@ -42,10 +42,7 @@ pub(super) fn finish_message(start: usize, out: &mut BytesMut) {
 
 /// Computes the checksum of a message, skipping the checksum field.
 fn checksum(message: &[u8]) -> u32 {
-    let mut hasher = crc32fast::Hasher::new();
-    hasher.update(&message[..12]);
-    hasher.update(&message[HANDSHAKE_HEADER_BYTES..]);
-    hasher.finalize()
+    crc32([&message[..12], &message[HANDSHAKE_HEADER_BYTES..]])
 }
 
 /// Returns a reader positioned after the header of a verified message.

@@ -28,6 +28,7 @@ pub enum OpenOutcome<D: Disk> {
 
 impl<D: Disk> OpenOutcome<D> {
     /// From now on, writes even large blocks through the memory mapping.
+    // This can't be one of the `OpenOptions`, whose fields are fixed.
     #[doc(hidden)]
     pub fn map_all_appends(&self) {
         let shared: &SharedStorage<D> = match self {

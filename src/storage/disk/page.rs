@@ -4,7 +4,7 @@
 //! The first 16 bytes have the same layout in every format version, so a newer format can be
 //! distinguished from corruption.
 
-use raft_model::{ByteReader, DecodeError};
+use raft_model::{ByteReader, DecodeError, crc32};
 
 pub(crate) const PAGE_BYTES: usize = 4096;
 
@@ -89,8 +89,5 @@ impl PageKind {
 /// Computes the checksum of a page, block header or snapshot footer. It covers all bytes except the
 /// four at `crc_offset`, where it is stored.
 pub(crate) fn checksum(bytes: &[u8], crc_offset: usize) -> u32 {
-    let mut hasher = crc32fast::Hasher::new();
-    hasher.update(&bytes[..crc_offset]);
-    hasher.update(&bytes[crc_offset + 4..]);
-    hasher.finalize()
+    crc32([&bytes[..crc_offset], &bytes[crc_offset + 4..]])
 }

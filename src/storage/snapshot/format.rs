@@ -6,7 +6,7 @@ use byteorder::{ByteOrder, LittleEndian};
 use bytes::{BufMut, Bytes};
 use raft_model::{
     Batch, BootstrapEntry, ByteReader, ClusterId, Configuration, Epoch, Index, LogId, LogTime,
-    MAX_CHUNK_BYTES, Term,
+    MAX_CHUNK_BYTES, Term, crc32,
 };
 
 use crate::disk::page::{
@@ -269,9 +269,5 @@ pub(crate) fn decode_chunk(number: u64, chunk: &[u8]) -> Result<&[u8], String> {
 
 /// The checksum covers the chunk number, so a misplaced chunk fails verification.
 fn chunk_checksum(number: u64, payload: &[u8]) -> u32 {
-    let mut hasher = crc32fast::Hasher::new();
-    hasher.update(&number.to_le_bytes());
-    hasher.update(&(payload.len() as u32).to_le_bytes());
-    hasher.update(payload);
-    hasher.finalize()
+    crc32([&number.to_le_bytes(), &(payload.len() as u32).to_le_bytes(), payload])
 }
