@@ -155,7 +155,11 @@ impl Cluster {
     pub fn wait_for_leader_status(&self) -> StatusReply {
         wait_for("a leader", || {
             let is_ready_leader = |status: &StatusReply| {
-                status.role == StatusRole::Leader && status.commit == status.applied
+                // A new cluster rejects writes until it commits an entry after the bootstrap entry.
+                let has_committed = status.commit.0 > 1;
+                status.role == StatusRole::Leader
+                    && has_committed
+                    && status.commit == status.applied
             };
             let leaders = self.ids().filter_map(|id| self.status(id)).filter(is_ready_leader);
             leaders.max_by_key(|status| status.term)

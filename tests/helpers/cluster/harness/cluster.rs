@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU16, AtomicU32, Ordering};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use super::{Process, isolated_command, raft_command, wait_until, wrapped_raft_command};
+use super::{Process, isolated_command, raft_command, wrapped_raft_command};
 
 /// The configuration file that the cluster is bootstrapped with.
 const DEFAULT_CONFIG_FILE: &str = "raft.ini";
@@ -171,10 +171,7 @@ impl Cluster {
     #[track_caller]
     pub fn start_and_elect(spec: &ClusterSpec) -> Cluster {
         let cluster = Cluster::start(spec);
-        // Until then, a new cluster rejects writes, and a raw client doesn't retry.
-        wait_until("the commit of the leader's first entry", || {
-            cluster.wait_for_leader_status().commit.0 > 1
-        });
+        cluster.wait_for_leader();
         cluster
     }
 

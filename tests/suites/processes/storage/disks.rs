@@ -43,14 +43,7 @@ fn large_appends_go_where_the_setting_says_and_survive_a_kill() {
             wait_until("the leader's sync", || {
                 cluster.status(leader).is_some_and(|status| status.durable >= status.commit)
             });
-            let threads =
-                fs::read_dir(format!("/proc/{}/task", cluster.node(leader).pid().as_raw_nonzero()))
-                    .unwrap();
-            let read = |thread: &fs::DirEntry, file| {
-                fs::read_to_string(thread.path().join(file)).unwrap_or_default()
-            };
-            let log_thread = threads.flatten().find(|thread| read(thread, "comm") == "raft-log\n");
-            let written_by_calls = number_after(&read(&log_thread.unwrap(), "io"), "wchar:");
+            let written_by_calls = bytes_written_by_log_thread(&mut cluster, leader);
             assert_eq!(written_by_calls < 900_000, is_mapped, "{written_by_calls}");
             cluster.stop_all(Signal::KILL);
             cluster.start_all();
@@ -58,6 +51,17 @@ fn large_appends_go_where_the_setting_says_and_survive_a_kill() {
             assert!(cluster.client().get("large") == Some(value));
         }
     }
+}
+
+/// Counts only system calls, not stores through a mapping.
+fn bytes_written_by_log_thread(cluster: &mut Cluster, id: u16) -> u64 {
+    let pid = cluster.node(id).pid().as_raw_nonzero();
+    let read = |thread: &fs::DirEntry, file| {
+        fs::read_to_string(thread.path().join(file)).unwrap_or_default()
+    };
+    let mut threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap().flatten();
+    let log_thread = threads.find(|thread| read(thread, "comm") == "raft-log\n").unwrap();
+    number_after(&read(&log_thread, "io"), "wchar:")
 }
 
 fn cluster_with_append(append: &str) -> Cluster {
