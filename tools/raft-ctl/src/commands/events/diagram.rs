@@ -6,7 +6,6 @@ use std::time::SystemTime;
 
 use raft_ctl_core::output::Svg;
 use raft_model::NodeId;
-use raft_model::events::LogEvent;
 
 use super::Event;
 use super::narrative::{DisplayRole, NarrativeRow, build_rows};
@@ -117,41 +116,12 @@ fn draw_legend(svg: &mut Svg) {
     draw_entry(ARROW_X, "arrow", "a vote");
 }
 
-/// Draws a segment from each row of a node to its next one.
+/// Draws a segment from each row of a node to its next one, or to the bottom.
 fn draw_lane(svg: &mut Svg, x: f64, rows: &[NarrativeRow<'_>], node: NodeId) {
-    let mut draw_segment = |role: DisplayRole, from_row: usize, to_row: usize| {
-        svg.add_line(css_class(role), (x, row_y(from_row)), (x, row_y(to_row)));
-    };
-    let reports_node_lost = |index: &usize| rows[*index].lost_peer == Some(node);
-    let mut node_rows: Vec<usize> =
-        (0..rows.len()).filter(|&index| rows[index].node == node).collect();
-    // The last segment ends at the bottom.
-    let bottom = rows.len();
-    node_rows.push(bottom);
-
-    let first_node_row = node_rows[0];
-    if let Some(lost_row) = (0..first_node_row).find(reports_node_lost) {
-        draw_segment(DisplayRole::Down, lost_row, first_node_row);
-    }
-    for (&start, &end) in node_rows.iter().zip(&node_rows[1..]) {
-        let ends_with_restart =
-            rows.get(end).is_some_and(|row| row.event.kind() == Some(LogEvent::NodeStarted));
-        let lost_row = (start..end).find(reports_node_lost);
-        // A killed node doesn't record its exit. It counts as down from when a peer lost the
-        // connection to it, but only if its next event is a start, or if it has no further events.
-        let down_row = if rows[start].role == DisplayRole::Down {
-            end
-        } else if ends_with_restart {
-            lost_row.unwrap_or(start)
-        } else if end == bottom {
-            lost_row.unwrap_or(end)
-        } else {
-            end
-        };
-        draw_segment(rows[start].role, start, down_row);
-        if down_row < end {
-            draw_segment(DisplayRole::Down, down_row, end);
-        }
+    let starts = (0..rows.len()).filter(|&index| rows[index].node == node);
+    let ends = starts.clone().skip(1).chain([rows.len()]);
+    for (start, end) in starts.zip(ends) {
+        svg.add_line(css_class(rows[start].role), (x, row_y(start)), (x, row_y(end)));
     }
 }
 
@@ -219,6 +189,27 @@ mod tests {
         assert!(!shows_crash(&[]));
         assert!(!shows_crash(&[closed_port, (1, r#""stopped""#), restart]));
         assert!(!shows_crash(&[(1, r#""peer_silent","peer":2"#), restart]));
+    }
+
+    #[test]
+    fn lane_is_down_only_if_the_narrative_says_so() {
+        let loss = (2, r#""connection_dropped","peer":1"#);
+        let leads = (1, r#""role""#);
+        for (events, is_down) in [
+            (&[leads, loss][..], true),
+            // The events of a node that is down can't be fetched.
+            (&[loss], true),
+            // It was only cut off.
+            (&[loss, leads], false),
+            (&[leads, loss, (1, r#""peer_silent","peer":2"#)], false),
+        ] {
+            let to_event =
+                |(node, fields): &(u16, &str)| test_event(*node, 0, (1, "leader"), fields);
+            let svg = render_svg(&events.iter().map(to_event).collect::<Vec<_>>());
+            let down_lane = format!("role down\" d=\"M{FIRST_LANE_X:.1} ");
+            assert_eq!(svg.contains(&down_lane), is_down, "{events:?}");
+            assert_eq!(svg.contains("Node 1 seems to be down"), is_down, "{events:?}");
+        }
     }
 
     #[test]

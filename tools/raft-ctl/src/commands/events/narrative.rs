@@ -79,9 +79,8 @@ pub(super) fn build_rows(events: &[Event]) -> Vec<NarrativeRow<'_>> {
             if !is_first_loss {
                 continue;
             }
-            if roles.contains_key(&peer) && seems_killed(peer, &events[index..]) {
-                let action = "seems to have been killed".to_owned();
-                let crash = NarrativeRow::new(event, DisplayRole::Down, action);
+            if let Some(action) = guess_exit(peer, roles.contains_key(&peer), &events[index..]) {
+                let crash = NarrativeRow::new(event, DisplayRole::Down, action.to_owned());
                 rows.push(NarrativeRow { node: peer, ..crash });
             }
         }
@@ -119,18 +118,21 @@ fn put_causes_first(rows: Vec<NarrativeRow<'_>>) -> Vec<NarrativeRow<'_>> {
     rows.into_iter().map(|(_, row)| row).collect()
 }
 
-/// Whether the events since the loss of a connection to `node` suggest that it exited without
-/// shutting down. A node that shuts down, or is only cut off, records further events. This is no
-/// proof, because those events may be missing.
-fn seems_killed(node: NodeId, later_events: &[Event]) -> bool {
-    if let Some(next) = later_events.iter().find(|event| event.node == node) {
-        return next.kind() == Some(LogEvent::NodeStarted);
-    }
+/// Says what seems to have happened to `node`, given the events since a peer lost its connection to
+/// it. Returns `None` if the node records further events, as it does when it shuts down or is only
+/// cut off. This is no proof, because events may be missing, above all if none of the node's
+/// earlier ones are known.
+fn guess_exit(node: NodeId, has_history: bool, later_events: &[Event]) -> Option<&'static str> {
     let reports_closed_port = |event: &Event| {
         event.node_detail("leader") == Some(node)
             && role_change_reason(event) == Some(RoleChangeReason::LeaderPortClosed)
     };
-    later_events.iter().any(reports_closed_port)
+    let has_exited = match later_events.iter().find(|event| event.node == node) {
+        Some(next) if next.kind() == Some(LogEvent::NodeStarted) => true,
+        Some(_) => return None,
+        None => later_events.iter().any(reports_closed_port),
+    };
+    Some(if has_exited && has_history { "seems to have been killed" } else { "seems to be down" })
 }
 
 fn role_change_reason(event: &Event) -> Option<RoleChangeReason> {
