@@ -83,9 +83,9 @@ pub struct GlobalArgs {
         value_name = "TIME",
         value_parser = parse::duration,
         env = "RAFT_TIMEOUT",
-        long_help = "Give up after this time, at most 1d [default: 5s, or 2s for status, health \
-                     and events]. A TIME is always an integer with the unit ms, s, m, h or d, for \
-                     example 500ms, 30s or 12h."
+        long_help = "Give up after this time, at most 1d [default: 5s; less for commands that \
+                     query every node, such as 2s for status]. A TIME is always an integer with \
+                     the unit ms, s, m, h or d, for example 500ms, 30s or 12h."
     )]
     pub timeout: Option<Duration>,
 

@@ -30,8 +30,8 @@ pub enum LogCommand {
     /// Compare the logs of two nodes
     ///
     /// Exit code 0 if all entries present in both logs are equal, 1 if they differ or the logs
-    /// belong to different clusters, 7 if a log is corrupt, 8 if part of a log could not be read and the
-    /// rest is equal.
+    /// belong to different clusters, 7 if a log is corrupt, 8 if part of a log couldn't be read and
+    /// the rest is equal.
     Diff(DiffArgs),
     /// Print the last entries
     Tail(TailArgs),
