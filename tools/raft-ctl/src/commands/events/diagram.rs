@@ -1,7 +1,7 @@
 //! Draws leader elections as an SVG sequence diagram. Each node has a vertical lane, coloured by
 //! its role. Each event is a row, and time runs downwards.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::SystemTime;
 
 use raft_ctl_core::output::Svg;
@@ -31,8 +31,8 @@ const STYLES: (&str, &str) = (
 );
 
 /// Renders the diagram. Events that are unrelated to elections are omitted.
-pub(super) fn render_svg(events: &[Event]) -> String {
-    let rows = build_rows(events);
+pub(super) fn render_svg(events: &[Event], running_nodes: &HashSet<u16>) -> String {
+    let rows = build_rows(events, running_nodes);
     let nodes: BTreeSet<NodeId> =
         rows.iter().flat_map(|row| [Some(row.node), row.lost_peer]).flatten().collect();
     let lanes: BTreeMap<NodeId, f64> =
@@ -157,7 +157,7 @@ mod tests {
         ] {
             let fields = format!(r#""role","reason":"{reason}""#);
             let events = ["candidate", "follower"].map(|role| test_event(1, 0, (2, role), &fields));
-            assert_eq!(build_rows(&events)[1].action, action);
+            assert_eq!(build_rows(&events, &HashSet::new())[1].action, action);
         }
     }
 
@@ -169,46 +169,65 @@ mod tests {
             test_event(2, 0, (1, "leader"), r#""role""#),
             test_event(3, 0, (1, "follower"), r#""voted","candidate":2"#),
         ];
-        let nodes: Vec<u16> = build_rows(&events).iter().map(|row| row.node.number()).collect();
+        let nodes: Vec<u16> =
+            build_rows(&events, &HashSet::new()).iter().map(|row| row.node.number()).collect();
         assert_eq!(nodes, [2, 3, 2, 1]);
     }
 
+    /// The sentences that show node 1 as down, after checking that its lane agrees with them.
+    fn exits_of_first_node(events: &[(u16, &str)], running_nodes: &[u16]) -> Vec<String> {
+        let to_event = |(node, fields): &(u16, &str)| test_event(*node, 0, (1, "leader"), fields);
+        let events: Vec<Event> = events.iter().map(to_event).collect();
+        let running_nodes = running_nodes.iter().copied().collect();
+        let mut rows = build_rows(&events, &running_nodes);
+        rows.retain(|row| row.node.number() == 1 && row.role == DisplayRole::Down);
+        let down_lane = format!("role down\" d=\"M{FIRST_LANE_X:.1} ");
+        assert_eq!(render_svg(&events, &running_nodes).matches(&down_lane).count(), rows.len());
+        rows.into_iter().map(|row| row.action).collect()
+    }
+
+    const LEADS: (u16, &str) = (1, r#""role""#);
+    const LOSS: (u16, &str) = (2, r#""connection_dropped","peer":1"#);
+    const RESTART: (u16, &str) = (1, r#""node_started""#);
+    const STILL_RUNS: (u16, &str) = (1, r#""peer_silent","peer":2"#);
+
     #[test]
     fn crash_is_shown_only_with_evidence() {
-        let shows_crash = |later: &[(u16, &str)]| {
-            let start = [(1, r#""role""#), (2, r#""connection_dropped","peer":1"#)];
-            let events = start.iter().chain(later);
-            let events: Vec<Event> =
-                events.map(|(node, fields)| test_event(*node, 0, (1, "leader"), fields)).collect();
-            render_svg(&events).contains("Node 1 seems to have been killed")
-        };
         let closed_port =
             (2, r#""leader_silent","leader":1,"reason":"the leader's port is closed""#);
-        let restart = (1, r#""node_started""#);
-        assert!(shows_crash(&[restart]) && shows_crash(&[closed_port]));
-        assert!(!shows_crash(&[]));
-        assert!(!shows_crash(&[closed_port, (1, r#""stopped""#), restart]));
-        assert!(!shows_crash(&[(1, r#""peer_silent","peer":2"#), restart]));
+        for events in [
+            &[LEADS, LOSS, RESTART][..],
+            &[LEADS, LOSS, closed_port],
+            &[LEADS, LOSS, STILL_RUNS, LOSS, RESTART],
+        ] {
+            assert_eq!(exits_of_first_node(events, &[]), ["seems to have been killed"]);
+        }
+        for events in [&[LEADS, LOSS][..], &[LOSS], &[LOSS, RESTART]] {
+            assert_eq!(exits_of_first_node(events, &[]), ["seems to be down"]);
+        }
+        let shutdown = [LEADS, LOSS, closed_port, (1, r#""stopped""#), LOSS, RESTART];
+        assert_eq!(exits_of_first_node(&shutdown, &[]), ["stops"]);
     }
 
     #[test]
-    fn lane_is_down_only_if_the_narrative_says_so() {
-        let loss = (2, r#""connection_dropped","peer":1"#);
-        let leads = (1, r#""role""#);
-        for (events, is_down) in [
-            (&[leads, loss][..], true),
-            // The events of a node that is down can't be fetched.
-            (&[loss], true),
-            // It was only cut off.
-            (&[loss, leads], false),
-            (&[leads, loss, (1, r#""peer_silent","peer":2"#)], false),
+    fn restart_shows_an_exit_that_no_peer_noticed() {
+        for events in [&[LEADS, RESTART][..], &[LEADS, LOSS, STILL_RUNS, RESTART]] {
+            let exits = exits_of_first_node(events, &[1]);
+            assert_eq!(exits, ["seems to have been killed some time after this"]);
+        }
+    }
+
+    #[test]
+    fn node_that_was_only_cut_off_is_not_shown_as_down() {
+        assert!(exits_of_first_node(&[LEADS, LOSS], &[1]).is_empty());
+        for sign_of_life in [
+            LEADS,
+            STILL_RUNS,
+            (2, r#""connected","peer":1"#),
+            (2, r#""voted","candidate":1"#),
+            (2, r#""leader","leader":1"#),
         ] {
-            let to_event =
-                |(node, fields): &(u16, &str)| test_event(*node, 0, (1, "leader"), fields);
-            let svg = render_svg(&events.iter().map(to_event).collect::<Vec<_>>());
-            let down_lane = format!("role down\" d=\"M{FIRST_LANE_X:.1} ");
-            assert_eq!(svg.contains(&down_lane), is_down, "{events:?}");
-            assert_eq!(svg.contains("Node 1 seems to be down"), is_down, "{events:?}");
+            assert!(exits_of_first_node(&[LOSS, sign_of_life], &[]).is_empty(), "{sign_of_life:?}");
         }
     }
 
@@ -234,7 +253,7 @@ mod tests {
             seconds += 1;
             test_event(node, seconds, (term, role), &format!("\"{name}\"{detail}"))
         });
-        let rows = build_rows(&events);
+        let rows = build_rows(&events, &HashSet::new());
         let actions: Vec<String> =
             rows.iter().map(|row| format!("{} {}", row.node, row.action)).collect();
         let expected = [
@@ -249,7 +268,7 @@ mod tests {
             "1 starts again",
         ];
         assert_eq!(actions, expected);
-        let svg = render_svg(&events);
+        let svg = render_svg(&events, &HashSet::new());
         // The leader's lane ends where its connection is lost, and is dashed until the node
         // restarts.
         let [start_y, lost_y, restart_y] = [0, 1, 8].map(row_y);

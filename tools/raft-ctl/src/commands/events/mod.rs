@@ -199,7 +199,8 @@ pub(super) fn run(
     if args.follow {
         signals::exit_successfully_on_signal()?;
     }
-    let (ClusterEvents { mut events, missing, .. }, sources) = collect(global, &args.directories)?;
+    let (ClusterEvents { mut events, missing, running_nodes, .. }, sources) =
+        collect(global, &args.directories)?;
     events.sort_by_key(|event| event.time);
     // Without the informational events, a plot would show a shutdown as a kill.
     let level = if args.plot.is_some() { args.level.max(Level::Info) } else { args.level };
@@ -211,7 +212,7 @@ pub(super) fn run(
         events.drain(..skipped_count);
     }
     match &args.plot {
-        Some(path) => fs::write(path, diagram::render_svg(&events))
+        Some(path) => fs::write(path, diagram::render_svg(&events, &running_nodes))
             .map_err(|error| CliError::file_io(path, "written", &error))?,
         None => print_events(&events, out)?,
     }

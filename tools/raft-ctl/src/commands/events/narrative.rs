@@ -1,7 +1,7 @@
 //! Turns the election-related events into a narrative, with one sentence per event. `diagram.rs`
 //! draws the narrative, and `raft-ctl ui` lists it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use raft_model::NodeId;
 use raft_model::events::{LogEvent, RoleChangeReason};
@@ -48,13 +48,22 @@ impl<'a> NarrativeRow<'a> {
         NarrativeRow { event, node: event.node, action, role, voted_for: None, lost_peer: None }
     }
 
+    /// A row that shows `node` as down from the time of `event`.
+    fn exit(node: NodeId, event: &'a Event, action: &str) -> NarrativeRow<'a> {
+        NarrativeRow { node, ..NarrativeRow::new(event, DisplayRole::Down, action.to_owned()) }
+    }
+
     pub(super) fn sentence(&self) -> String {
         format!("Node {} {}.", self.node, self.action)
     }
 }
 
 /// The last `limit` rows of the narrative, newest first.
-pub(crate) fn latest_steps(events: &[Event], limit: usize) -> Vec<NarrativeStep> {
+pub(crate) fn latest_steps(
+    events: &[Event],
+    running_nodes: &HashSet<u16>,
+    limit: usize,
+) -> Vec<NarrativeStep> {
     let to_step = |row: &NarrativeRow<'_>| NarrativeStep {
         time: humantime::format_rfc3339_millis(row.event.time).to_string(),
         node: row.node.number(),
@@ -62,37 +71,60 @@ pub(crate) fn latest_steps(events: &[Event], limit: usize) -> Vec<NarrativeStep>
         voted_for: row.voted_for.map(NodeId::number),
         sentence: row.sentence(),
     };
-    build_rows(events).iter().rev().take(limit).map(to_step).collect()
+    build_rows(events, running_nodes).iter().rev().take(limit).map(to_step).collect()
 }
 
-/// Builds the narrative from `events`, which must be sorted by time.
-pub(super) fn build_rows(events: &[Event]) -> Vec<NarrativeRow<'_>> {
+/// Builds the narrative from `events`, which must be sorted by time. `running_nodes` are known to
+/// be running after the last event.
+pub(super) fn build_rows<'a>(
+    events: &'a [Event],
+    running_nodes: &HashSet<u16>,
+) -> Vec<NarrativeRow<'a>> {
     let mut roles: BTreeMap<NodeId, DisplayRole> = BTreeMap::new();
-    // The nodes already shown as down. A node is removed when it gets a row of its own again.
-    let mut known_down = BTreeSet::new();
+    // The nodes that were shown as lost, or as down, since their own last row.
+    let (mut shown_lost, mut shown_down) = (BTreeSet::new(), BTreeSet::new());
     let mut rows = Vec::new();
     for (index, event) in events.iter().enumerate() {
         let Some(row) = row_for_event(event, roles.get(&event.node).copied()) else { continue };
         if let Some(peer) = row.lost_peer {
+            let is_running = running_nodes.contains(&peer.number());
+            if !shown_down.contains(&peer)
+                && let Some(exit) = guess_exit(peer, is_running, &events[index..])
+            {
+                // Without its earlier events, a shutdown looks the same as a kill.
+                let is_killed = exit == ExitEvidence::ProcessGone && roles.contains_key(&peer);
+                let action =
+                    if is_killed { "seems to have been killed" } else { "seems to be down" };
+                rows.push(NarrativeRow::exit(peer, event, action));
+                shown_down.insert(peer);
+            }
             // All nodes lose their connections to that peer. Only the first loss is shown.
-            let is_first_loss = known_down.insert(peer);
-            if !is_first_loss {
+            if !shown_lost.insert(peer) {
                 continue;
             }
-            if let Some(action) = guess_exit(peer, roles.contains_key(&peer), &events[index..]) {
-                let crash = NarrativeRow::new(event, DisplayRole::Down, action.to_owned());
-                rows.push(NarrativeRow { node: peer, ..crash });
-            }
         }
+        let was_shown_down = shown_down.remove(&event.node);
+        if event.kind() == Some(LogEvent::NodeStarted) && !was_shown_down {
+            insert_unnoticed_exit(&mut rows, event.node);
+        }
+        shown_lost.remove(&event.node);
         if row.role == DisplayRole::Down {
-            known_down.insert(event.node);
-        } else {
-            known_down.remove(&event.node);
+            shown_lost.insert(event.node);
+            shown_down.insert(event.node);
         }
         roles.insert(event.node, row.role);
         rows.push(row);
     }
     put_causes_first(rows)
+}
+
+/// Ends the previous run of `node`, if there was one, at its last row. No peer notices an exit when
+/// all nodes are killed at once.
+fn insert_unnoticed_exit(rows: &mut Vec<NarrativeRow<'_>>, node: NodeId) {
+    if let Some(last) = rows.iter().rposition(|row| row.node == node) {
+        let action = "seems to have been killed some time after this";
+        rows.insert(last + 1, NarrativeRow::exit(node, rows[last].event, action));
+    }
 }
 
 /// Orders the rows of the same millisecond, in which a whole election can fit, by how far the
@@ -118,21 +150,40 @@ fn put_causes_first(rows: Vec<NarrativeRow<'_>>) -> Vec<NarrativeRow<'_>> {
     rows.into_iter().map(|(_, row)| row).collect()
 }
 
-/// Says what seems to have happened to `node`, given the events since a peer lost its connection to
-/// it. Returns `None` if the node records further events, as it does when it shuts down or is only
-/// cut off. This is no proof, because events may be missing, above all if none of the node's
-/// earlier ones are known.
-fn guess_exit(node: NodeId, has_history: bool, later_events: &[Event]) -> Option<&'static str> {
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ExitEvidence {
+    /// The node restarted, or its port was closed.
+    ProcessGone,
+    /// The node was never heard of again.
+    Silence,
+}
+
+/// Whether the events since the loss of a connection to `node` suggest that it exited without
+/// shutting down. A node that shuts down, or is only cut off, gives further signs of life. This is
+/// no proof, because events may be missing.
+fn guess_exit(node: NodeId, is_running: bool, later_events: &[Event]) -> Option<ExitEvidence> {
+    if let Some(next) = later_events.iter().find(|event| is_sign_of_life(event, node)) {
+        return (next.kind() == Some(LogEvent::NodeStarted)).then_some(ExitEvidence::ProcessGone);
+    }
     let reports_closed_port = |event: &Event| {
         event.node_detail("leader") == Some(node)
             && role_change_reason(event) == Some(RoleChangeReason::LeaderPortClosed)
     };
-    let has_exited = match later_events.iter().find(|event| event.node == node) {
-        Some(next) if next.kind() == Some(LogEvent::NodeStarted) => true,
-        Some(_) => return None,
-        None => later_events.iter().any(reports_closed_port),
+    if later_events.iter().any(reports_closed_port) {
+        return Some(ExitEvidence::ProcessGone);
+    }
+    (!is_running).then_some(ExitEvidence::Silence)
+}
+
+/// Whether `node` recorded `event`, or sent the message that caused it.
+fn is_sign_of_life(event: &Event, node: NodeId) -> bool {
+    let sender = match event.kind() {
+        Some(LogEvent::Connected) => event.node_detail("peer"),
+        Some(LogEvent::Voted) => event.node_detail("candidate"),
+        Some(LogEvent::Leader) => event.node_detail("leader"),
+        _ => None,
     };
-    Some(if has_exited && has_history { "seems to have been killed" } else { "seems to be down" })
+    event.node == node || sender == Some(node)
 }
 
 fn role_change_reason(event: &Event) -> Option<RoleChangeReason> {

@@ -241,7 +241,11 @@ impl EventTimeline {
         // Outage detection needs each node's events in recorded order, so it runs before the sort.
         let (outages, remarks) = explain::recent_outages(&cluster_events, MAX_OUTAGES);
         cluster_events.events.sort_by_key(|event| event.time);
-        let steps = events::latest_steps(&cluster_events.events, MAX_ELECTION_STEPS);
+        let steps = events::latest_steps(
+            &cluster_events.events,
+            &cluster_events.running_nodes,
+            MAX_ELECTION_STEPS,
+        );
         EventTimeline { outages, remarks, steps }
     }
 }
