@@ -59,9 +59,9 @@ fn bytes_written_by_log_thread(cluster: &mut Cluster, id: u16) -> u64 {
     let read = |thread: &fs::DirEntry, file| {
         fs::read_to_string(thread.path().join(file)).unwrap_or_default()
     };
-    let mut threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap().flatten();
-    let log_thread = threads.find(|thread| read(thread, "comm") == "raft-log\n").unwrap();
-    number_after(&read(&log_thread, "io"), "wchar:")
+    let mut threads = fs::read_dir(format!("/proc/{pid}/task")).expect("the node runs").flatten();
+    let log_thread = threads.find(|thread| read(thread, "comm") == "raft-log\n");
+    number_after(&read(&log_thread.expect("the node has a log thread"), "io"), "wchar:")
 }
 
 fn cluster_with_append(append: &str) -> Cluster {
