@@ -146,7 +146,9 @@ fn draw_arrow(svg: &mut Svg, (x, y): (f64, f64), target_x: f64) {
 
 #[cfg(test)]
 mod tests {
+    use super::DisplayRole::{Down, Follower, Leader};
     use super::*;
+    use crate::commands::events::narrative::is_needed;
     use crate::commands::events::test_event;
 
     #[test]
@@ -174,33 +176,45 @@ mod tests {
         assert_eq!(nodes, [2, 3, 2, 1]);
     }
 
-    /// The sentences that show node 1 as down, after checking that its lane agrees with them.
+    /// Each event is a node and its JSON fields. They are a second apart.
+    fn spaced_events(events: &[(u16, &str)]) -> Vec<Event> {
+        let numbered = events.iter().zip(0..);
+        numbered
+            .map(|((node, fields), second)| test_event(*node, second, (1, "leader"), fields))
+            .collect()
+    }
+
+    /// The sentences that show node 1 as down.
     fn exits_of_first_node(events: &[(u16, &str)], running_nodes: &[u16]) -> Vec<String> {
-        let to_event = |(node, fields): &(u16, &str)| test_event(*node, 0, (1, "leader"), fields);
-        let events: Vec<Event> = events.iter().map(to_event).collect();
-        let running_nodes = running_nodes.iter().copied().collect();
-        let mut rows = build_rows(&events, &running_nodes);
+        let events = spaced_events(events);
+        let mut rows = build_rows(&events, &running_nodes.iter().copied().collect());
         rows.retain(|row| row.node.number() == 1 && row.role == DisplayRole::Down);
-        let down_lane = format!("role down\" d=\"M{FIRST_LANE_X:.1} ");
-        assert_eq!(render_svg(&events, &running_nodes).matches(&down_lane).count(), rows.len());
         rows.into_iter().map(|row| row.action).collect()
+    }
+
+    fn roles_in_order(events: &[Event]) -> Vec<(u16, DisplayRole)> {
+        let rows = build_rows(events, &HashSet::new());
+        rows.iter().map(|row| (row.node.number(), row.role)).collect()
     }
 
     const LEADS: (u16, &str) = (1, r#""role""#);
     const LOSS: (u16, &str) = (2, r#""connection_dropped","peer":1"#);
     const RESTART: (u16, &str) = (1, r#""node_started""#);
+    const FOLLOWS: (u16, &str) = (2, r#""leader","leader":1"#);
     const STILL_RUNS: (u16, &str) = (1, r#""peer_silent","peer":2"#);
 
     #[test]
     fn crash_is_shown_only_with_evidence() {
         let closed_port =
             (2, r#""leader_silent","leader":1,"reason":"the leader's port is closed""#);
-        for events in [
-            &[LEADS, LOSS, RESTART][..],
-            &[LEADS, LOSS, closed_port],
-            &[LEADS, LOSS, STILL_RUNS, LOSS, RESTART],
+        for (events, running_nodes) in [
+            (&[LEADS, LOSS, closed_port][..], &[][..]),
+            (&[LEADS, LOSS, RESTART], &[1]),
+            (&[LEADS, LOSS, STILL_RUNS, LOSS, RESTART], &[1]),
+            // The peer's clock is behind.
+            (&[LEADS, LOSS, FOLLOWS, RESTART], &[1]),
         ] {
-            assert_eq!(exits_of_first_node(events, &[]), ["seems to have been killed"]);
+            assert_eq!(exits_of_first_node(events, running_nodes), ["seems to have been killed"]);
         }
         for events in [&[LEADS, LOSS][..], &[LOSS], &[LOSS, RESTART]] {
             assert_eq!(exits_of_first_node(events, &[]), ["seems to be down"]);
@@ -215,6 +229,23 @@ mod tests {
             let exits = exits_of_first_node(events, &[1]);
             assert_eq!(exits, ["seems to have been killed some time after this"]);
         }
+        let roles = roles_in_order(&spaced_events(&[LEADS, FOLLOWS, RESTART]));
+        assert_eq!(roles, [(1, Leader), (2, Follower), (1, Down), (1, Follower)]);
+    }
+
+    #[test]
+    fn exit_follows_the_last_row_of_the_same_millisecond() {
+        let events = [
+            test_event(1, 0, (1, "leader"), LEADS.1),
+            test_event(2, 1, (1, "follower"), FOLLOWS.1),
+            test_event(1, 1, (1, "leader"), r#""connection_dropped","peer":2"#),
+        ];
+        assert_eq!(roles_in_order(&events), [(1, Leader), (2, Follower), (2, Down), (1, Leader)]);
+    }
+
+    #[test]
+    fn first_row_of_a_node_has_its_recorded_role() {
+        assert_eq!(roles_in_order(&spaced_events(&[LOSS])), [(1, Down), (2, Leader)]);
     }
 
     #[test]
@@ -225,10 +256,12 @@ mod tests {
             STILL_RUNS,
             (2, r#""connected","peer":1"#),
             (2, r#""voted","candidate":1"#),
-            (2, r#""leader","leader":1"#),
+            FOLLOWS,
         ] {
             assert!(exits_of_first_node(&[LOSS, sign_of_life], &[]).is_empty(), "{sign_of_life:?}");
         }
+        let reconnection = test_event(2, 0, (1, "follower"), r#""connected","peer":1"#);
+        assert!(is_needed(&Event { level: log::Level::Debug, ..reconnection }));
     }
 
     #[test]

@@ -202,9 +202,9 @@ pub(super) fn run(
     let (ClusterEvents { mut events, missing, running_nodes, .. }, sources) =
         collect(global, &args.directories)?;
     events.sort_by_key(|event| event.time);
-    // Without the informational events, a plot would show a shutdown as a kill.
-    let level = if args.plot.is_some() { args.level.max(Level::Info) } else { args.level };
-    events.retain(|event| event.level <= level);
+    events.retain(|event| {
+        event.level <= args.level || (args.plot.is_some() && narrative::is_needed(event))
+    });
     if let Some(since) = args.since {
         events.retain(|event| event.time >= since);
     } else if args.follow {

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
+use log::Level;
 use raft_model::NodeId;
 use raft_model::events::{LogEvent, RoleChangeReason};
 use serde::Serialize;
@@ -10,7 +11,7 @@ use serde::Serialize;
 use super::Event;
 
 /// A node's role, simplified for display.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum DisplayRole {
     Follower,
     /// Also a pre-candidate.
@@ -74,6 +75,12 @@ pub(crate) fn latest_steps(
     build_rows(events, running_nodes).iter().rev().take(limit).map(to_step).collect()
 }
 
+/// Whether the narrative needs `event` at any level of detail. Without these events, it would take
+/// a shutdown or a reconnection for a crash.
+pub(super) fn is_needed(event: &Event) -> bool {
+    event.level <= Level::Info || event.kind() == Some(LogEvent::Connected)
+}
+
 /// Builds the narrative from `events`, which must be sorted by time. `running_nodes` are known to
 /// be running after the last event.
 pub(super) fn build_rows<'a>(
@@ -83,19 +90,24 @@ pub(super) fn build_rows<'a>(
     let mut roles: BTreeMap<NodeId, DisplayRole> = BTreeMap::new();
     // The nodes that were shown as lost, or as down, since their own last row.
     let (mut shown_lost, mut shown_down) = (BTreeSet::new(), BTreeSet::new());
+    let last_events: BTreeMap<NodeId, usize> =
+        events.iter().enumerate().map(|(index, event)| (event.node, index)).collect();
     let mut rows = Vec::new();
     for (index, event) in events.iter().enumerate() {
         let Some(row) = row_for_event(event, roles.get(&event.node).copied()) else { continue };
         if let Some(peer) = row.lost_peer {
-            let is_running = running_nodes.contains(&peer.number());
-            if !shown_down.contains(&peer)
-                && let Some(exit) = guess_exit(peer, is_running, &events[index..])
-            {
-                // Without its earlier events, a shutdown looks the same as a kill.
-                let is_killed = exit == ExitEvidence::ProcessGone && roles.contains_key(&peer);
-                let action =
-                    if is_killed { "seems to have been killed" } else { "seems to be down" };
-                rows.push(NarrativeRow::exit(peer, event, action));
+            let later_events = &events[index..];
+            let exit = if shown_down.contains(&peer) {
+                None
+            } else if last_events.get(&peer).is_some_and(|last| *last > index) {
+                restarts_next(peer, later_events).then_some(ExitEvidence::ProcessGone)
+            } else if running_nodes.contains(&peer.number()) {
+                None
+            } else {
+                guess_exit_from_peers(peer, later_events)
+            };
+            if let Some(exit) = exit {
+                rows.push(NarrativeRow::exit(peer, event, exit.action(roles.contains_key(&peer))));
                 shown_down.insert(peer);
             }
             // All nodes lose their connections to that peer. Only the first loss is shown.
@@ -104,7 +116,9 @@ pub(super) fn build_rows<'a>(
             }
         }
         let was_shown_down = shown_down.remove(&event.node);
-        if event.kind() == Some(LogEvent::NodeStarted) && !was_shown_down {
+        let is_restart =
+            event.kind() == Some(LogEvent::NodeStarted) && roles.contains_key(&event.node);
+        if is_restart && !was_shown_down {
             insert_unnoticed_exit(&mut rows, event.node);
         }
         shown_lost.remove(&event.node);
@@ -118,10 +132,10 @@ pub(super) fn build_rows<'a>(
     put_causes_first(rows)
 }
 
-/// Ends the previous run of `node`, if there was one, at its last row. No peer notices an exit when
-/// all nodes are killed at once.
+/// Ends the previous run of `node` at its last sign of life. No peer notices an exit when all nodes
+/// are killed at once.
 fn insert_unnoticed_exit(rows: &mut Vec<NarrativeRow<'_>>, node: NodeId) {
-    if let Some(last) = rows.iter().rposition(|row| row.node == node) {
+    if let Some(last) = rows.iter().rposition(|row| is_sign_of_life(row.event, node)) {
         let action = "seems to have been killed some time after this";
         rows.insert(last + 1, NarrativeRow::exit(node, rows[last].event, action));
     }
@@ -139,9 +153,12 @@ fn put_causes_first(rows: Vec<NarrativeRow<'_>>) -> Vec<NarrativeRow<'_>> {
             Some(LogEvent::Leader) => 3,
             _ => 0,
         };
-        let progress = progress_of.entry(row.event.node).or_default();
-        *progress = (row.event.term, stage).max(*progress);
-        (*progress, row)
+        // A row about a peer's exit follows the earlier rows of both nodes.
+        let nodes = [row.node, row.event.node];
+        let earlier = nodes.iter().filter_map(|node| progress_of.get(node).copied());
+        let progress = earlier.fold((row.event.term, stage), Ord::max);
+        progress_of.extend(nodes.map(|node| (node, progress)));
+        (progress, row)
     });
     let mut rows: Vec<_> = with_progress.collect();
     for simultaneous in rows.chunk_by_mut(|(_, a), (_, b)| a.event.time == b.event.time) {
@@ -150,7 +167,7 @@ fn put_causes_first(rows: Vec<NarrativeRow<'_>>) -> Vec<NarrativeRow<'_>> {
     rows.into_iter().map(|(_, row)| row).collect()
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy)]
 enum ExitEvidence {
     /// The node restarted, or its port was closed.
     ProcessGone,
@@ -158,21 +175,35 @@ enum ExitEvidence {
     Silence,
 }
 
-/// Whether the events since the loss of a connection to `node` suggest that it exited without
-/// shutting down. A node that shuts down, or is only cut off, gives further signs of life. This is
-/// no proof, because events may be missing.
-fn guess_exit(node: NodeId, is_running: bool, later_events: &[Event]) -> Option<ExitEvidence> {
-    if let Some(next) = later_events.iter().find(|event| is_sign_of_life(event, node)) {
-        return (next.kind() == Some(LogEvent::NodeStarted)).then_some(ExitEvidence::ProcessGone);
+impl ExitEvidence {
+    /// Without the node's earlier events, a shutdown looks the same as a kill.
+    fn action(self, has_earlier_events: bool) -> &'static str {
+        match self {
+            ExitEvidence::ProcessGone if has_earlier_events => "seems to have been killed",
+            _ => "seems to be down",
+        }
+    }
+}
+
+/// Whether the next event of `node` is a start. A node that shuts down, or is only cut off, records
+/// something else first.
+fn restarts_next(node: NodeId, later_events: &[Event]) -> bool {
+    let next = later_events.iter().find(|event| event.node == node);
+    next.is_some_and(|event| event.kind() == Some(LogEvent::NodeStarted))
+}
+
+/// Whether `node`, which has no events since the loss of its connection, seems to have exited. This
+/// is no proof, because events may be missing.
+fn guess_exit_from_peers(node: NodeId, later_events: &[Event]) -> Option<ExitEvidence> {
+    if later_events.iter().any(|event| is_sign_of_life(event, node)) {
+        return None;
     }
     let reports_closed_port = |event: &Event| {
         event.node_detail("leader") == Some(node)
             && role_change_reason(event) == Some(RoleChangeReason::LeaderPortClosed)
     };
-    if later_events.iter().any(reports_closed_port) {
-        return Some(ExitEvidence::ProcessGone);
-    }
-    (!is_running).then_some(ExitEvidence::Silence)
+    let is_port_closed = later_events.iter().any(reports_closed_port);
+    Some(if is_port_closed { ExitEvidence::ProcessGone } else { ExitEvidence::Silence })
 }
 
 /// Whether `node` recorded `event`, or sent the message that caused it.
@@ -193,7 +224,11 @@ fn role_change_reason(event: &Event) -> Option<RoleChangeReason> {
 /// Returns `None` if the event isn't part of the narrative. `previous_role` is `None` for a node's
 /// first row.
 fn row_for_event(event: &Event, previous_role: Option<DisplayRole>) -> Option<NarrativeRow<'_>> {
-    let current_role = previous_role.unwrap_or(DisplayRole::Follower);
+    let current_role = previous_role.unwrap_or(match event.role.as_deref() {
+        Some("leader") => DisplayRole::Leader,
+        Some("candidate" | "pre_candidate") => DisplayRole::Candidate,
+        _ => DisplayRole::Follower,
+    });
     let term = event.term.unwrap_or_default();
     Some(match event.kind()? {
         LogEvent::NodeStarted => {
