@@ -100,7 +100,7 @@ pub(super) fn build_rows<'a>(
             let exit = if shown_down.contains(&peer) {
                 None
             } else if last_events.get(&peer).is_some_and(|last| *last > index) {
-                restarts_next(peer, later_events).then_some(ExitEvidence::ProcessGone)
+                restarts_next(peer, later_events).then_some(ExitGuess::ProcessGone)
             } else if running_nodes.contains(&peer.number()) {
                 None
             } else {
@@ -168,18 +168,18 @@ fn put_causes_first(rows: Vec<NarrativeRow<'_>>) -> Vec<NarrativeRow<'_>> {
 }
 
 #[derive(Clone, Copy)]
-enum ExitEvidence {
+enum ExitGuess {
     /// The node restarted, or its port was closed.
     ProcessGone,
     /// The node was never heard of again.
     Silence,
 }
 
-impl ExitEvidence {
+impl ExitGuess {
     /// Without the node's earlier events, a shutdown looks the same as a kill.
     fn action(self, has_earlier_events: bool) -> &'static str {
         match self {
-            ExitEvidence::ProcessGone if has_earlier_events => "seems to have been killed",
+            ExitGuess::ProcessGone if has_earlier_events => "seems to have been killed",
             _ => "seems to be down",
         }
     }
@@ -194,7 +194,7 @@ fn restarts_next(node: NodeId, later_events: &[Event]) -> bool {
 
 /// Whether `node`, which has no events since the loss of its connection, seems to have exited. This
 /// is no proof, because events may be missing.
-fn guess_exit_from_peers(node: NodeId, later_events: &[Event]) -> Option<ExitEvidence> {
+fn guess_exit_from_peers(node: NodeId, later_events: &[Event]) -> Option<ExitGuess> {
     if later_events.iter().any(|event| is_sign_of_life(event, node)) {
         return None;
     }
@@ -203,7 +203,7 @@ fn guess_exit_from_peers(node: NodeId, later_events: &[Event]) -> Option<ExitEvi
             && role_change_reason(event) == Some(RoleChangeReason::LeaderPortClosed)
     };
     let is_port_closed = later_events.iter().any(reports_closed_port);
-    Some(if is_port_closed { ExitEvidence::ProcessGone } else { ExitEvidence::Silence })
+    Some(if is_port_closed { ExitGuess::ProcessGone } else { ExitGuess::Silence })
 }
 
 /// Whether `node` recorded `event`, or sent the message that caused it.
@@ -294,4 +294,124 @@ fn row_for_role_change(event: &Event, previous_role: DisplayRole) -> Option<Narr
         _ => return None,
     };
     Some(NarrativeRow::new(event, role, action))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::DisplayRole::{Down, Follower, Leader};
+    use super::*;
+    use crate::commands::events::test_event;
+
+    #[test]
+    fn candidate_hears_of_a_term_only_if_that_is_its_reason() {
+        for (reason, action) in [
+            ("heard of a higher term", "hears of term 2 and gives way"),
+            ("any other reason", "becomes a follower in term 2"),
+        ] {
+            let fields = format!(r#""role","reason":"{reason}""#);
+            let events = ["candidate", "follower"].map(|role| test_event(1, 0, (2, role), &fields));
+            assert_eq!(build_rows(&events, &HashSet::new())[1].action, action);
+        }
+    }
+
+    #[test]
+    fn vote_precedes_its_effects_in_the_same_millisecond() {
+        let events = [
+            test_event(1, 0, (1, "follower"), r#""leader","leader":2"#),
+            test_event(2, 0, (1, "candidate"), r#""role""#),
+            test_event(2, 0, (1, "leader"), r#""role""#),
+            test_event(3, 0, (1, "follower"), r#""voted","candidate":2"#),
+        ];
+        let nodes: Vec<u16> =
+            build_rows(&events, &HashSet::new()).iter().map(|row| row.node.number()).collect();
+        assert_eq!(nodes, [2, 3, 2, 1]);
+    }
+
+    /// Each event is a node and its JSON fields. They are a second apart.
+    fn spaced_events(events: &[(u16, &str)]) -> Vec<Event> {
+        let numbered = events.iter().zip(0..);
+        numbered
+            .map(|((node, fields), second)| test_event(*node, second, (1, "leader"), fields))
+            .collect()
+    }
+
+    /// The sentences that show node 1 as down.
+    fn exits_of_first_node(events: &[(u16, &str)], running_nodes: &[u16]) -> Vec<String> {
+        let events = spaced_events(events);
+        let mut rows = build_rows(&events, &running_nodes.iter().copied().collect());
+        rows.retain(|row| row.node.number() == 1 && row.role == DisplayRole::Down);
+        rows.into_iter().map(|row| row.action).collect()
+    }
+
+    fn roles_in_order(events: &[Event]) -> Vec<(u16, DisplayRole)> {
+        let rows = build_rows(events, &HashSet::new());
+        rows.iter().map(|row| (row.node.number(), row.role)).collect()
+    }
+
+    const LEADS: (u16, &str) = (1, r#""role""#);
+    const LOSS: (u16, &str) = (2, r#""connection_dropped","peer":1"#);
+    const RESTART: (u16, &str) = (1, r#""node_started""#);
+    const FOLLOWS: (u16, &str) = (2, r#""leader","leader":1"#);
+    const STILL_RUNS: (u16, &str) = (1, r#""peer_silent","peer":2"#);
+
+    #[test]
+    fn crash_is_shown_only_with_evidence() {
+        let closed_port =
+            (2, r#""leader_silent","leader":1,"reason":"the leader's port is closed""#);
+        for (events, running_nodes) in [
+            (&[LEADS, LOSS, closed_port][..], &[][..]),
+            (&[LEADS, LOSS, RESTART], &[1]),
+            (&[LEADS, LOSS, STILL_RUNS, LOSS, RESTART], &[1]),
+            // The peer's clock is behind.
+            (&[LEADS, LOSS, FOLLOWS, RESTART], &[1]),
+        ] {
+            assert_eq!(exits_of_first_node(events, running_nodes), ["seems to have been killed"]);
+        }
+        for events in [&[LEADS, LOSS][..], &[LOSS], &[LOSS, RESTART]] {
+            assert_eq!(exits_of_first_node(events, &[]), ["seems to be down"]);
+        }
+        let shutdown = [LEADS, LOSS, closed_port, (1, r#""stopped""#), LOSS, RESTART];
+        assert_eq!(exits_of_first_node(&shutdown, &[]), ["stops"]);
+    }
+
+    #[test]
+    fn restart_shows_an_exit_that_no_peer_noticed() {
+        for events in [&[LEADS, RESTART][..], &[LEADS, LOSS, STILL_RUNS, RESTART]] {
+            let exits = exits_of_first_node(events, &[1]);
+            assert_eq!(exits, ["seems to have been killed some time after this"]);
+        }
+        let roles = roles_in_order(&spaced_events(&[LEADS, FOLLOWS, RESTART]));
+        assert_eq!(roles, [(1, Leader), (2, Follower), (1, Down), (1, Follower)]);
+    }
+
+    #[test]
+    fn exit_follows_the_last_row_of_the_same_millisecond() {
+        let events = [
+            test_event(1, 0, (1, "leader"), LEADS.1),
+            test_event(2, 1, (1, "follower"), FOLLOWS.1),
+            test_event(1, 1, (1, "leader"), r#""connection_dropped","peer":2"#),
+        ];
+        assert_eq!(roles_in_order(&events), [(1, Leader), (2, Follower), (2, Down), (1, Leader)]);
+    }
+
+    #[test]
+    fn first_row_of_a_node_has_its_recorded_role() {
+        assert_eq!(roles_in_order(&spaced_events(&[LOSS])), [(1, Down), (2, Leader)]);
+    }
+
+    #[test]
+    fn node_that_was_only_cut_off_is_not_shown_as_down() {
+        assert!(exits_of_first_node(&[LEADS, LOSS], &[1]).is_empty());
+        for sign_of_life in [
+            LEADS,
+            STILL_RUNS,
+            (2, r#""connected","peer":1"#),
+            (2, r#""voted","candidate":1"#),
+            FOLLOWS,
+        ] {
+            assert!(exits_of_first_node(&[LOSS, sign_of_life], &[]).is_empty(), "{sign_of_life:?}");
+        }
+        let reconnection = test_event(2, 0, (1, "follower"), r#""connected","peer":1"#);
+        assert!(is_needed(&Event { level: Level::Debug, ..reconnection }));
+    }
 }
