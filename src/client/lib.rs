@@ -43,6 +43,7 @@ pub use auth::files::ClientAuthFiles;
 pub use auth::{ClientAuth, ClientAuthError, ClientSetup};
 pub use blocking::Client;
 pub use blocking::custom_machine::CachedResponse;
+pub use blocking::data_age::AgeBound;
 pub use blocking::download::DownloadClient;
 #[cfg(feature = "history")]
 pub use blocking::history::{KeyChange, KeyHistory, ValueAt};

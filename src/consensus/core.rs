@@ -16,6 +16,7 @@ use super::durability::DurabilityTracker;
 use super::election::CandidateState;
 use super::event::Event;
 use super::follower::FollowerState;
+use super::freshness::ConfirmedCommit;
 use super::interface::{Config, Input, Output, RaftError, RequestToken, RoleKind};
 use super::log_clock::{LeaderTimestamp, LogClock};
 use super::log_view::LogView;
@@ -66,6 +67,7 @@ pub struct Raft {
     pub(super) durability: DurabilityTracker,
     /// The paper's `commitIndex`: the highest index known to be committed.
     pub(super) commit_index: Index,
+    pub(super) confirmed_commit: Option<ConfirmedCommit>,
     /// The highest index that was handed to the caller to apply.
     pub(super) last_apply_issued: Index,
     /// The paper's `lastApplied`: the highest index applied to the state machine.
@@ -164,6 +166,7 @@ impl Raft {
             configurations: ConfigurationStack::new(initial.configurations),
             durability: DurabilityTracker::new(initial.hard_state, log.last_log_id()),
             commit_index,
+            confirmed_commit: None,
             last_apply_issued: commit_index,
             last_applied: commit_index,
             snapshots: SnapshotRetention::new(initial.snapshots),
@@ -190,6 +193,18 @@ impl Raft {
         raft.set_initial_election_timer();
         raft.check_invariants();
         raft
+    }
+
+    /// Commits the log up to `entry`, which an earlier process of this node knew to be committed.
+    /// Must precede the first input.
+    ///
+    /// Does nothing unless the log holds that very entry. Otherwise a crash may have undone a
+    /// truncation, so that even the entries below its index may never have been committed.
+    pub fn restore_commit(&mut self, entry: LogId) {
+        if self.log.contains(entry) {
+            self.commit_index = self.commit_index.max(entry.index);
+            self.needs_flush = true;
+        }
     }
 
     /// Processes one input. Call [`Raft::poll`] for its effects; several inputs may come first.

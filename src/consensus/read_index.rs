@@ -8,6 +8,7 @@ use raft_model::{Index, LogTime, Member, MessageBody, ReadIndexId, Round, Time};
 
 use super::core::{Raft, Role};
 use super::follower::FollowerState;
+use super::freshness::ConfirmedCommit;
 use super::interface::{Output, RaftError, RequestToken};
 use super::replication::LeaderState;
 
@@ -20,6 +21,13 @@ const MAX_INFLIGHT_REQUESTS: u64 = 16;
 pub(super) struct PendingReadIndex {
     pub(super) origin: ReadOrigin,
     pub(super) round: Round,
+}
+
+impl PendingReadIndex {
+    /// Whether no client waits for the response; see freshness.rs.
+    pub(super) fn is_probe(&self) -> bool {
+        matches!(self.origin, ReadOrigin::Follower(_, id) if id.probe_time().is_some())
+    }
 }
 
 /// The requester of a read index.
@@ -240,10 +248,13 @@ impl Raft {
         confirmed: Option<(Index, LogTime)>,
     ) {
         let ReadIndexId { boot, number: seq } = request_id;
-        if self.followed_leader() != Some(from)
-            || boot != self.boot
-            || seq > self.follower_reads.last_sent_seq
-        {
+        if self.followed_leader() != Some(from) || boot != self.boot {
+            return;
+        }
+        if let (Some(at), Some((index, _))) = (request_id.probe_time(), confirmed) {
+            return self.record_confirmation(ConfirmedCommit { index, at });
+        }
+        if seq > self.follower_reads.last_sent_seq {
             return;
         }
         if let Some((_, log_time)) = confirmed {

@@ -115,8 +115,8 @@ impl Raft {
     /// Reads that arrive during a round share the next one.
     pub(super) fn maybe_broadcast_heartbeat(&mut self) {
         let Role::Leader(leader_state) = &self.role else { return };
-        let has_new_reads =
-            leader_state.pending_reads.back().is_some_and(|read| read.round > leader_state.round);
+        let latest_read = leader_state.pending_reads.iter().rfind(|read| !read.is_probe());
+        let has_new_reads = latest_read.is_some_and(|read| read.round > leader_state.round);
         let needs_read_round =
             has_new_reads && self.confirmed_round(leader_state) == leader_state.round;
         let Role::Leader(leader_state) = &mut self.role else { return };

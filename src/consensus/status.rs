@@ -102,10 +102,14 @@ pub struct Status {
 
 impl Raft {
     /// Whether there is a leader and an entry of its term is committed locally, so that this node
-    /// has everything committed in earlier terms.
+    /// has everything committed in earlier terms. A follower's committed entries must also have
+    /// matched the leader's: they may date from before a restart, and the logs may have forked.
     #[must_use]
     pub fn has_committed_in_term(&self) -> bool {
+        let is_unmatched = matches!(&self.role,
+            Role::Follower(follower_state) if follower_state.match_index < self.commit_index);
         self.leader().is_some()
+            && !is_unmatched
             && self.log.term(self.commit_index) == Some(self.durability.current_term())
     }
 

@@ -29,3 +29,13 @@ pub struct InitialState {
     /// The boot count of the data directory, including this start.
     pub boot: Boot,
 }
+
+/// What the node's earlier processes knew to be committed, in the current epoch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct StoredCommit {
+    /// The entry up to which the log may be applied without a leader, provided that the log holds it.
+    pub entry: LogId,
+    /// The highest such index, or zero if none is stored. The log may end before it, for example if
+    /// the disk was full.
+    pub index: Index,
+}

@@ -68,7 +68,7 @@ pub use ids::{
 };
 pub use ids::{Round, WriteSeq};
 pub use index_range::{IndexRange, TermRun};
-pub use initial_state::InitialState;
+pub use initial_state::{InitialState, StoredCommit};
 pub use lineage::Lineage;
 pub use message::{
     AppendEntries, AppendEntriesReply, InstallSnapshot, InstallSnapshotReply, Message, MessageBody,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Batch, Boot, Index, LogId, LogTime, Member, Round, SnapshotId, Term};
+use super::{Batch, Boot, Index, LogId, LogTime, Member, Round, SnapshotId, Term, Time};
 
 /// A message between two members. Messages may be lost, duplicated, delayed and reordered.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -122,8 +122,28 @@ pub enum MessageBody {
 pub struct ReadIndexId {
     /// The boot count of the requesting node: how many times it has started on its data directory.
     pub boot: Boot,
-    /// The sequence number, which increases with each request since that node started.
+    /// The sequence number, which increases with each request since that node started. A probe has
+    /// its send time here instead.
     pub number: u64,
+}
+
+impl ReadIndexId {
+    /// No sequence number gets this high.
+    const FIRST_PROBE: u64 = 1 << 61;
+
+    /// The id of a *probe*: a request that serves no read, and only shows how current a follower is.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn for_probe(boot: Boot, sent_at: Time) -> ReadIndexId {
+        ReadIndexId { boot, number: ReadIndexId::FIRST_PROBE + sent_at.as_nanos() }
+    }
+
+    /// When the request was sent, by its sender's clock, if it is a probe.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn probe_time(self) -> Option<Time> {
+        self.number.checked_sub(ReadIndexId::FIRST_PROBE).map(Time::from_nanos)
+    }
 }
 
 /// The arguments of the AppendEntries RPC (paper, figure 2).

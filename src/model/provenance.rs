@@ -135,8 +135,13 @@ impl Provenance {
         if self.terms.is_empty() {
             self.record_terms(hint);
         }
-        if hint.committed > self.committed {
-            (self.committed, self.commit_term) = (hint.committed, hint.commit_term);
+        self.record_commit(hint.committed, hint.commit_term);
+    }
+
+    /// Records that `entry` was committed by `term`, unless a later entry is known to be.
+    pub fn record_commit(&mut self, entry: LogId, term: Option<Term>) {
+        if entry > self.committed {
+            (self.committed, self.commit_term) = (entry, term);
         }
     }
 

@@ -151,5 +151,5 @@ pub use threads::file_worker::FileWorker;
 pub use threads::log_writer::LogWriter;
 pub use threads::work::{
     FileReport, FileWork, LineageReport, LineageWork, LogOutcome, LogReport, LogWork,
-    MetadataUpdate, SegmentRotation,
+    MetadataUpdate, SegmentRotation, ShutdownRecord,
 };

@@ -20,6 +20,7 @@ const TAG_OBSERVED_ADDRESSES: u8 = 70;
 const TAG_ANNOUNCE_GATE: u8 = 71;
 const TAG_ARCHIVER_REPORT: u8 = 72;
 const TAG_PEER_STATE: u8 = 73;
+const TAG_DATA_AGE: u8 = 74;
 
 /// The maximum number of audit records in one report.
 #[doc(hidden)]
@@ -68,6 +69,9 @@ pub enum AdminRequest {
     /// Gets the node's [`PeerState`](super::PeerState), in order to repair another node.
     #[doc(hidden)]
     PeerState,
+    /// Gets the node's [`DataAge`](super::DataAge). It is rejected whenever a stale read would be.
+    #[doc(hidden)]
+    DataAge,
 }
 
 /// An action for which a client wants to check its permission.
@@ -140,6 +144,7 @@ impl AdminRequest {
                 status.encode(out);
             }
             AdminRequest::PeerState => out.put_u8(TAG_PEER_STATE),
+            AdminRequest::DataAge => out.put_u8(TAG_DATA_AGE),
             AdminRequest::Clients => out.put_u8(TAG_CLIENTS),
             AdminRequest::ObservedAddresses => out.put_u8(TAG_OBSERVED_ADDRESSES),
             AdminRequest::AnnounceGate(announcement) => {
@@ -177,6 +182,7 @@ impl AdminRequest {
                 AdminRequest::ArchiverReport(ArchiverStatus::decode(&mut reader)?)
             }
             TAG_PEER_STATE => AdminRequest::PeerState,
+            TAG_DATA_AGE => AdminRequest::DataAge,
             TAG_CLIENTS => AdminRequest::Clients,
             TAG_OBSERVED_ADDRESSES => AdminRequest::ObservedAddresses,
             TAG_ANNOUNCE_GATE => AdminRequest::AnnounceGate(GateAnnouncement::decode(&mut reader)?),
@@ -230,6 +236,7 @@ mod tests {
         let status = ArchiverStatus { archiver: 5, is_broken: true, ..reports[1].unwrap().into() };
         let requests =
             requests.chain([AdminRequest::ArchiverReport(status), AdminRequest::PeerState]);
+        let requests = requests.chain([AdminRequest::DataAge]);
         for request in requests.chain([None, Some("info,wire=debug"), Some("")].map(log_levels)) {
             let mut bytes = Vec::new();
             request.encode(&mut bytes);

@@ -43,6 +43,7 @@ mod capture;
 mod codes;
 #[doc(hidden)]
 pub mod compat;
+mod data_age;
 mod error;
 mod event_page;
 mod fields;
@@ -77,6 +78,7 @@ pub use codes::{
     FOREIGN_SESSION, HelloRejection, MEMORY_FULL, PERMISSION_DENIED, RejectionCause, RejectionCode,
     UNKNOWN_USER, WRONG_STATE_MACHINE,
 };
+pub use data_age::DataAge;
 pub use error::{FirstBytes, ForeignProtocol, WireError};
 pub use event_page::EventPage;
 pub use frame::{

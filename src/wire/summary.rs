@@ -282,6 +282,7 @@ impl MessageSummary {
             Ok(AdminRequest::Archive { .. } | AdminRequest::ArchiverReport(_)) => "archive",
             Ok(AdminRequest::ObservedAddresses) => "sightings",
             Ok(AdminRequest::PeerState) => "peer_state",
+            Ok(AdminRequest::DataAge) => "data_age",
             Ok(AdminRequest::AnnounceGate(_)) => "roster",
             Err(_) => return summary,
         };

@@ -27,12 +27,14 @@ type ReadOutcome<T> = Result<thread::Result<T>, NodeStoppedError>;
 
 impl<M: 'static> Node<M> {
     /// Calls `read` with this node's state machine, and returns its result. This needs neither a
-    /// leader nor a majority, so **the state may be outdated**; after a start it may still be empty.
-    /// It is as current as a [`Leadership`](super::Leadership) or [`Node::wait_for_applied`]
+    /// leader nor a majority, so **the state may be outdated**. It is as current as a [`Leadership`](super::Leadership) or [`Node::wait_for_applied`]
     /// promises. For a linearizable read on any node, send a query with a [client](Node::client).
     ///
     /// `read` runs on the state machine's thread between two batches of commands, and delays them
-    /// as a query does. It waits while the node has no cluster yet or loads the leader's snapshot.
+    /// as a query does. It waits while the node loads the leader's snapshot, and after a start until
+    /// the node has applied the entries that it knew to be committed. A new node waits until it has
+    /// caught up with a leader.
+    ///
     /// Never call this from the state machine, another read, or a callback in the
     /// [`Options`](super::Options): it would wait forever.
     ///

@@ -6,6 +6,7 @@
 
 mod connect;
 pub(super) mod custom_machine;
+pub(super) mod data_age;
 pub(super) mod download;
 #[cfg(feature = "history")]
 pub(super) mod history;

@@ -35,8 +35,8 @@ pub struct ReadResponse<T> {
     /// had expired by then.
     pub log_time: LogTime,
     /// The time since the responding node's last contact with a leader: zero on the leader itself,
-    /// and `None` if there was no contact since the node started. A stale read may miss every write
-    /// since then, as well as writes that the node hadn't applied yet.
+    /// and `None` if there was no contact since the node started. It doesn't bound the age of a stale
+    /// read: a node that hears from its leader may still lag far behind.
     #[doc(alias = "last_leader_contact")]
     pub heard_ago: Option<Duration>,
     /// The result of the read.

@@ -1,13 +1,15 @@
 //! Tests of a single core, whose peers are played by the test.
 
+mod freshness;
 mod leader_reelection;
 mod leadership_transfer;
+mod restored_commit;
 
 use std::time::Duration;
 
 use raft_model::{
     Boot, Configuration, HardState, Incarnation, Index, LogId, LogTime, Member, MemberInfo,
-    MemberRole, Message, MessageBody, NodeId, Term, Time,
+    MemberRole, Message, MessageBody, NodeId, Round, Term, TermRun, Time,
 };
 
 use crate::{Config, InitialState, Input, Output, Raft};
@@ -25,6 +27,11 @@ fn voter(id: u16) -> MemberInfo {
     }
 }
 
+fn heartbeat(commit: u64) -> MessageBody {
+    let (round, commit, log_time) = (Round(1), Index(commit), LogTime(0));
+    MessageBody::Heartbeat { round, commit, log_time, levels: Vec::new() }
+}
+
 /// Node 1 of three voters.
 struct TestNode {
     raft: Raft,
@@ -35,11 +42,21 @@ struct TestNode {
 
 impl TestNode {
     fn new(config: Config) -> TestNode {
+        TestNode::with_log(config, &[])
+    }
+
+    /// Starts with entries of these terms, in the term of the last one.
+    fn with_log(config: Config, terms: &[u64]) -> TestNode {
+        let to_run =
+            |(first, term): (u64, &u64)| TermRun { term: Term(*term), first: Index(first) };
+        let mut runs = Vec::from_iter((1..).zip(terms).map(to_run));
+        runs.dedup_by_key(|run| run.term);
+        let term = Term(terms.last().copied().unwrap_or(0));
         let initial_state = InitialState {
-            hard_state: HardState::default(),
+            hard_state: HardState { term, ..HardState::default() },
             base: LogId::ORIGIN,
-            runs: Vec::new(),
-            last: Index::ZERO,
+            runs,
+            last: Index(terms.len() as u64),
             last_time: LogTime(0),
             configurations: vec![(Index::ZERO, Configuration::new([1, 2, 3].map(voter).to_vec()))],
             applied: Index::ZERO,

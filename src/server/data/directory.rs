@@ -14,7 +14,7 @@ use raft_consensus::InitialState;
 use raft_model::events::{LogEvent, log_event};
 use raft_model::{
     Boot, BootstrapEntry, ClusterId, Epoch, Incarnation, LogTime, Member, PermissionEntries,
-    Provenance, SnapshotId,
+    Provenance, SnapshotId, StoredCommit,
 };
 use raft_ops::config::{Config, NodeConfig, StorageClass, SyncPolicy};
 use raft_state::machine::custom::{describe_machine, split_machine_name};
@@ -92,6 +92,7 @@ pub struct BootstrappedDirectory {
     pub(crate) initial_state: InitialState,
     /// The durable state of the rollback protocol; see docs/internals/rollback-protocol.md.
     pub(crate) provenance: Provenance,
+    pub(crate) stored_commit: StoredCommit,
     pub(crate) pending_quarantine: Option<QuarantineReason>,
     /// The state of the newest snapshot, or an empty one.
     pub(crate) machine: MachineState,
@@ -450,6 +451,7 @@ fn bootstrapped_directory<D: Disk>(
         epoch: recovered.epoch,
         initial_state,
         provenance: recovered.provenance,
+        stored_commit: recovered.stored_commit,
         pending_quarantine: recovered.pending_quarantine,
         machine,
         permission_entries: recovered.permissions,

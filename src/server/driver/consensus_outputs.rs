@@ -55,6 +55,8 @@ impl Driver {
                 );
             }
             Output::Send(message) => consensus.send(&message),
+            // The stored commit index is final, and no read may see a later state.
+            Output::Apply(_) if !log.writes().is_running() => {}
             Output::Apply(range) => {
                 log.on_commit(consensus, range.last);
                 replica.on_committed(consensus.outbox(), range);

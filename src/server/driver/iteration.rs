@@ -194,6 +194,7 @@ impl Driver {
             > self.consensus.election_timeout();
         self.consensus.set_writes_blocked(is_blocked);
         self.consensus.handle(Input::Tick);
+        self.replica.confirm_commit(&mut self.consensus);
         self.expire_requests();
         self.tick_streams();
         self.check_resources();

@@ -41,7 +41,7 @@ mod threads;
 mod writes;
 
 use raft_consensus::Raft;
-use raft_model::{BootstrapEntry, Time};
+use raft_model::{BootstrapEntry, StoredCommit, Time};
 use raft_wire::RetainedSnapshot;
 
 use self::access::AccessControl;
@@ -104,6 +104,7 @@ pub struct DriverSetup {
     pub bootstrap: BootstrapEntry,
     /// The consensus core, as restored from disk.
     pub raft: Raft,
+    pub stored_commit: StoredCommit,
     /// The state machine, with everything applied that the core regards as applied.
     pub machine: MachineState,
     /// The maximum size of one log block.
@@ -116,10 +117,11 @@ pub struct DriverSetup {
 
 impl Driver {
     #[must_use]
-    pub fn new(setup: DriverSetup, now: Time) -> Driver {
+    pub fn new(mut setup: DriverSetup, now: Time) -> Driver {
+        setup.raft.restore_commit(setup.stored_commit.entry);
         let mut consensus =
             RaftHandle::new(setup.raft, setup.metadata, setup.limits, setup.bootstrap, now);
-        let mut replica = Replica::new(&consensus, setup.machine);
+        let mut replica = Replica::new(&consensus, setup.machine, setup.stored_commit.index);
         // Notify the core if this node starts with too many unapplied entries to serve clients.
         replica.check_backlog(&mut consensus);
         let mut log = Log::new(consensus.metadata(), setup.max_batch_bytes);

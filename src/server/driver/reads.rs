@@ -90,6 +90,10 @@ impl Driver {
         if replica.is_loading_in_place() {
             return Err(RequestError::LoadingSnapshot);
         }
+        // The watch would report the rest of the replay as new changes.
+        if watch.start_index.is_none() && replica.has_stored_commit() && !consensus.is_isolated() {
+            replica.check_read_floor(consensus)?;
+        }
         // An isolated node has had no leader contact for so long that it may be missing writes.
         let is_isolated = consensus.is_isolated();
         if !is_isolated && replica.machine().watches_all_keys(&watch.keys) {

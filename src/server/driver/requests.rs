@@ -158,6 +158,9 @@ impl Driver {
             AdminRequest::CheckPermission(intent) => {
                 access.denial_message(clients, replica, client, &intent)?
             }
+            AdminRequest::DataAge => {
+                replica.data_age(consensus, consensus.arrival_time())?.encode()
+            }
             AdminRequest::AuditReport(records) => {
                 access.record_gate_report(consensus.outbox(), clients, replica, client, records);
                 Vec::new()

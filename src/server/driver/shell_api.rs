@@ -11,9 +11,10 @@ use raft_model::{BootstrapEntry, LogTime, NodeId, PermissionEntries, Term, Time}
 use raft_ops::config::MaxArchiveAge;
 use raft_state::machine::state::CommonState;
 use raft_storage::{LineageWork, MetadataUpdate, Quarantine};
-use raft_wire::HealthReason;
+use raft_wire::{DataAge, HealthReason};
 
 use super::Driver;
+use super::clients::RequestError;
 use super::consensus::{ClientId, NodeLimits};
 use super::members::{DataLoss, JoinError, JoiningNode, LinkFailureKind};
 use super::replica::ReplayProgress;
@@ -115,6 +116,11 @@ impl Driver {
     #[must_use]
     pub const fn is_loading_in_place(&self) -> bool {
         self.replica.is_loading_in_place()
+    }
+
+    /// The bound on the age of stale reads, or the error with which they are rejected.
+    pub fn data_age(&self, now: Time) -> Result<DataAge, RequestError> {
+        self.replica.data_age(&self.consensus, now)
     }
 
     pub(crate) fn replay_progress(&self) -> Option<ReplayProgress> {
@@ -252,7 +258,8 @@ impl Driver {
         self.log.lineage().push(work);
     }
 
-    pub(crate) fn has_unwritten_metadata(&self) -> bool {
+    #[must_use]
+    pub fn has_unwritten_metadata(&self) -> bool {
         self.log.has_unwritten_metadata()
     }
 }

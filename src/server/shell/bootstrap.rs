@@ -11,7 +11,9 @@ use std::mem;
 use log::Level;
 use raft_consensus::InitialState;
 use raft_model::events::LogEvent;
-use raft_model::{Boot, BootstrapEntry, Epoch, Index, LogId, Member, Provenance, Term, TermRun};
+use raft_model::{
+    Boot, BootstrapEntry, Epoch, Index, LogId, Member, Provenance, StoredCommit, Term, TermRun,
+};
 use raft_storage::LogWork;
 use raft_wire::{BootstrapReply, DecodedFrame, encode_bootstrap};
 
@@ -287,7 +289,7 @@ impl<I: Io> Server<I> {
             segment_count,
         );
         self.start_driver(
-            (initial_state, Provenance::default()),
+            (initial_state, Provenance::default(), StoredCommit::default()),
             (self.machine_type.empty(), Vec::new()),
             metadata,
             offer,

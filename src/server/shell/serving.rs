@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_consensus::{InitialState, Raft};
 use raft_model::events::LogEvent;
-use raft_model::{BootstrapEntry, Index, Provenance, Term};
+use raft_model::{BootstrapEntry, Index, Provenance, StoredCommit, Term};
 use raft_storage::{ErrorClass, LogOutcome, LogReport, StorageError};
 use raft_wire::RetainedSnapshot;
 
@@ -38,6 +38,7 @@ impl<I: Io> Server<I> {
         let BootstrappedDirectory {
             initial_state,
             provenance,
+            stored_commit,
             workers,
             machine,
             snapshots,
@@ -56,7 +57,7 @@ impl<I: Io> Server<I> {
             segment_count,
         );
         self.start_driver(
-            (initial_state, provenance),
+            (initial_state, provenance, stored_commit),
             (machine, snapshots),
             metadata,
             bootstrap,
@@ -72,7 +73,7 @@ impl<I: Io> Server<I> {
     /// `provenance` is the stored state with which a rolled-back directory is detected.
     pub(super) fn start_driver(
         &mut self,
-        (initial_state, provenance): (InitialState, Provenance),
+        (initial_state, provenance, stored_commit): (InitialState, Provenance, StoredCommit),
         (machine, snapshots): (MachineState, Vec<RetainedSnapshot>),
         metadata: NodeMetadata,
         bootstrap: BootstrapEntry,
@@ -98,6 +99,7 @@ impl<I: Io> Server<I> {
             limits,
             bootstrap,
             raft,
+            stored_commit,
             machine,
             max_batch_bytes,
             snapshot_policy,

@@ -1,5 +1,5 @@
 //! The `hardstate` file: term, vote, boot count, the position up to which the log is durable, the
-//! log time of the last clean shutdown, and the log's provenance (see
+//! commit index and log time of the last clean shutdown, and the log's provenance (see
 //! docs/internals/rollback-protocol.md).
 //!
 //! The file holds two copies of the record. An update is written and synced to the first copy, then
@@ -30,8 +30,8 @@ pub(super) const COPY_OFFSETS: [usize; 2] = [0, 32_768];
 
 const FLAG_CLEAN_SHUTDOWN: u16 = 2;
 
-/// Where the stop time is in the page's body: at its end, because the provenance varies in length.
-const STOP_TIME_OFFSET: usize = PAGE_BYTES - PAGE_BODY_OFFSET - 16;
+/// Where the [`LastStop`] is in the page's body: at its end, because the provenance varies in length.
+const LAST_STOP_OFFSET: usize = PAGE_BYTES - PAGE_BODY_OFFSET - 24;
 
 /// Stored in the quarantine field while the node is in doubt, so that release 0.10 doesn't let it
 /// vote either.
@@ -78,6 +78,15 @@ impl QuarantineReason {
     }
 }
 
+/// What the node knew at its last clean shutdown.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct LastStop {
+    /// Unlike the provenance's commit index, this may be beyond the end of the log.
+    pub(crate) commit_index: Index,
+    /// The log time, and the term whose leader had reached that time.
+    pub(crate) time: (Term, LogTime),
+}
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct HardStateRecord {
     /// Incremented on every update.
@@ -90,8 +99,7 @@ pub(crate) struct HardStateRecord {
     pub(crate) clean_shutdown: bool,
     pub(crate) pending_quarantine: Option<QuarantineReason>,
     pub(crate) provenance: Provenance,
-    /// The log time at the last clean shutdown, and the term whose leader had reached that time.
-    pub(crate) stop_time: (Term, LogTime),
+    pub(crate) last_stop: LastStop,
 }
 
 impl HardStateRecord {
@@ -106,7 +114,7 @@ impl HardStateRecord {
             clean_shutdown: true,
             pending_quarantine: None,
             provenance: Provenance::default(),
-            stop_time: Default::default(),
+            last_stop: LastStop::default(),
         }
     }
 
@@ -114,7 +122,7 @@ impl HardStateRecord {
     /// of different terms aren't comparable, so a stop time from another term could expire keys
     /// early.
     pub(crate) fn resumed_log_time(&self, last_term: Term, last_time: LogTime) -> LogTime {
-        let (term, time) = self.stop_time;
+        let (term, time) = self.last_stop.time;
         if term == last_term { time.max(last_time) } else { last_time }
     }
 
@@ -135,9 +143,10 @@ impl HardStateRecord {
         let doubt_code = self.provenance.doubt.map_or(0, |_| IN_DOUBT_CODE);
         body.put_u64_le(self.pending_quarantine.map_or(doubt_code, QuarantineReason::to_code));
         self.provenance.encode(&mut body);
-        let padding = STOP_TIME_OFFSET.checked_sub(body.len());
-        body.put_bytes(0, padding.expect("the provenance ends before the stop time"));
-        let (stop_term, stop_time) = self.stop_time;
+        let padding = LAST_STOP_OFFSET.checked_sub(body.len());
+        body.put_bytes(0, padding.expect("the provenance ends before the last stop"));
+        let LastStop { commit_index, time: (stop_term, stop_time) } = self.last_stop;
+        body.put_u64_le(commit_index.0);
         body.put_u64_le(stop_term.0);
         body.put_u64_le(stop_time.0);
         let clean_flag = if self.clean_shutdown { FLAG_CLEAN_SHUTDOWN } else { 0 };
@@ -161,8 +170,11 @@ impl HardStateRecord {
         let quarantine_code = reader.u64("judgement")?;
         let pending_quarantine = QuarantineReason::from_code(quarantine_code);
         let provenance = Provenance::decode(&mut reader, quarantine_code == IN_DOUBT_CODE)?;
-        let mut reader = ByteReader::new(&body[STOP_TIME_OFFSET..]);
-        let stop_time = (Term(reader.u64("stop time's term")?), LogTime(reader.u64("stop time")?));
+        let mut reader = ByteReader::new(&body[LAST_STOP_OFFSET..]);
+        let last_stop = LastStop {
+            commit_index: Index(reader.u64("stop index")?),
+            time: (Term(reader.u64("stop time's term")?), LogTime(reader.u64("stop time")?)),
+        };
         let clean_shutdown = flags & FLAG_CLEAN_SHUTDOWN != 0;
         Ok(HardStateRecord {
             sequence,
@@ -173,7 +185,7 @@ impl HardStateRecord {
             clean_shutdown,
             pending_quarantine,
             provenance,
-            stop_time,
+            last_stop,
         })
     }
 }
@@ -290,7 +302,7 @@ impl<D: Disk> HardStateFile<D> {
     }
 
     /// Applies `modify` to the record and durably writes both copies. A change of cluster or epoch
-    /// clears the pending quarantine, the provenance and the stop time.
+    /// clears the pending quarantine, the provenance and the last stop.
     pub(crate) fn update(
         &mut self,
         modify: impl FnOnce(&mut HardStateRecord),
@@ -300,7 +312,7 @@ impl<D: Disk> HardStateFile<D> {
         if self.record.identity.cluster != cluster_and_epoch {
             self.record.pending_quarantine = None;
             self.record.provenance = Provenance::default();
-            self.record.stop_time = Default::default();
+            self.record.last_stop = LastStop::default();
         }
         self.record.sequence += 1;
         self.write_copy(0)?;

@@ -203,7 +203,7 @@ impl<D: Disk> PendingQuarantine<D> {
             record.pending_quarantine = None;
             record.provenance = Provenance::after_quarantine(fork_index);
             // The other branch may have had another leader in the same term.
-            record.stop_time = Default::default();
+            record.last_stop = Default::default();
         })
     }
 

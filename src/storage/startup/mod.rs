@@ -38,6 +38,7 @@ use super::metadata::hard_state::{
     self, DurableFloor, HardStateFile, HardStateRecord, LoadedHardState,
 };
 use super::metadata::identity::{self, DirectoryIdentity, LoadedIdentity};
+use super::metadata::lineage::load_provenance;
 use super::snapshot::{self, SnapshotListing, SnapshotPreload, SnapshotSelection};
 use super::threads::shared::{SharedStorage, SharedStorageParts};
 use super::{
@@ -286,6 +287,8 @@ fn finish_recovery<D: Disk>(
         start_or_reopen_segment(&shared, &last_segment, reset_base, boot, &mut report)?;
     hard_state.update(|record| {
         record.boot = boot;
+        // The node is about to serve this commit index, which the last process may not have synced.
+        record.provenance = load_provenance(&shared.disk, &shared.layout, record);
         record.floor =
             DurableFloor { ordinal: open_segment.header.ordinal, offset: open_segment.end() };
         record.clean_shutdown = false;

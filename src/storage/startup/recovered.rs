@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use raft_model::{
-    BootstrapEntry, ClusterId, Configuration, Epoch, Index, InitialState, LogTime,
-    PermissionEntries, Provenance, SnapshotId,
+    BootstrapEntry, ClusterId, Configuration, Epoch, Index, InitialState, LogId, LogTime,
+    PermissionEntries, Provenance, SnapshotId, StoredCommit,
 };
 
 use crate::log::open_segment::OpenSegment;
 use crate::metadata::hard_state::HardStateFile;
 use crate::metadata::identity::DirectoryIdentity;
-use crate::metadata::lineage;
 use crate::snapshot::PartialSnapshot;
 use crate::threads::shared::SharedStorage;
 use crate::{
@@ -31,6 +30,7 @@ pub struct RecoveredStorage<D: Disk> {
     pub initial_state: InitialState,
     /// The state that is needed to detect a rolled-back directory; see docs/internals/rollback-protocol.md.
     pub provenance: Provenance,
+    pub stored_commit: StoredCommit,
     /// Set if an earlier run has requested that data be moved to `set-aside/`.
     pub pending_quarantine: Option<QuarantineReason>,
     /// The snapshot that was loaded. The log continues after it.
@@ -90,13 +90,21 @@ impl<D: Disk> RecoveredParts<D> {
             receiving: self.partial_snapshot.map(|partial| (partial.id, partial.verified_bytes)),
             boot: record.boot,
         };
+        let provenance = record.provenance;
+        let stored_commit = StoredCommit {
+            // Without the term of the commit, which release 0.10 didn't store, a leader that lacks
+            // the entry proves no fork. The node must then remain able to follow it.
+            entry: provenance.commit_term.map_or(LogId::ORIGIN, |_| provenance.committed),
+            index: provenance.committed.index.max(record.last_stop.commit_index),
+        };
         Ok(RecoveredStorage {
             identity: record.identity,
             cluster,
             epoch,
             bootstrap: self.bootstrap,
             initial_state,
-            provenance: lineage::load_provenance(&shared.disk, &shared.layout, &record),
+            provenance,
+            stored_commit,
             pending_quarantine: record.pending_quarantine,
             snapshot: self.snapshot,
             older_snapshot_time: self.older_snapshot_time,

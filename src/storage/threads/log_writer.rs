@@ -4,7 +4,7 @@
 use std::io;
 use std::sync::Arc;
 
-use raft_model::{Batch, BootstrapEntry, HardState, LogId, LogTime, Term, WriteSeq};
+use raft_model::{Batch, BootstrapEntry, HardState, LogId, WriteSeq};
 
 use super::shared::{SharedStorage, SpareSegment};
 use crate::log::block::BLOCK_HEADER_BYTES;
@@ -15,7 +15,7 @@ use crate::metadata::identity;
 use crate::quarantine::log_copy::copy_log;
 use crate::{
     Disk, ErrorClass, LineageWriter, LogOutcome, LogReport, LogWork, MetadataUpdate,
-    SegmentRotation, StorageError, SyncMode,
+    SegmentRotation, ShutdownRecord, StorageError, SyncMode,
 };
 
 /// Writes the log and the hard state on the calling thread. It spawns no threads.
@@ -24,8 +24,8 @@ pub struct LogWriter<D: Disk> {
     pub(crate) shared: Arc<SharedStorage<D>>,
     hard_state: HardStateFile<D>,
     segment: OpenSegment<D>,
-    /// The log time to record with the clean shutdown, which saves two syncs.
-    stop_time: Option<(Term, LogTime)>,
+    /// What to record with the clean shutdown, which saves two syncs.
+    shutdown: Option<ShutdownRecord>,
     /// Set after a fatal error or a clean shutdown. No further writes are accepted.
     is_closed: bool,
 }
@@ -36,7 +36,7 @@ impl<D: Disk> LogWriter<D> {
         hard_state: HardStateFile<D>,
         segment: OpenSegment<D>,
     ) -> LogWriter<D> {
-        LogWriter { shared, hard_state, segment, stop_time: None, is_closed: false }
+        LogWriter { shared, hard_state, segment, shutdown: None, is_closed: false }
     }
 
     /// Creates the worker for the lineage thread. There must be only one.
@@ -298,8 +298,8 @@ impl<D: Disk> LogWriter<D> {
             MetadataUpdate::Boot(boot) => {
                 self.hard_state.update(|record| record.boot = record.boot.max(boot))
             }
-            MetadataUpdate::StopTime(term, time) => {
-                self.stop_time = Some((term, time));
+            MetadataUpdate::Shutdown(shutdown) => {
+                self.shutdown = Some(shutdown);
                 Ok(())
             }
         }
@@ -323,7 +323,13 @@ impl<D: Disk> LogWriter<D> {
         self.hard_state.update(|record| {
             record.floor = floor;
             record.clean_shutdown = true;
-            record.stop_time = self.stop_time.unwrap_or(record.stop_time);
+            let Some(ShutdownRecord { term, committed, log_time }) = self.shutdown else { return };
+            record.last_stop.time = log_time;
+            record.last_stop.commit_index = record.last_stop.commit_index.max(committed.index);
+            // The writes that waited for disk space were dropped.
+            if self.shared.log_map().contains(committed) && record.hard_state.term >= term {
+                record.provenance.record_commit(committed, Some(term));
+            }
         })?;
         self.is_closed = true;
         Ok(LogOutcome::Stopped)

@@ -66,8 +66,19 @@ pub enum MetadataUpdate {
     CopyLog(LogId),
     /// The node has raised its boot count above that of another copy of its directory.
     Boot(Boot),
-    /// A log time that the leader of this term has reached. [`LogWork::Stop`] makes it durable.
-    StopTime(Term, LogTime),
+    /// [`LogWork::Stop`] makes this durable.
+    Shutdown(ShutdownRecord),
+}
+
+/// What a node knows when it closes its log.
+#[derive(Clone, Copy, Debug)]
+pub struct ShutdownRecord {
+    /// The current term.
+    pub term: Term,
+    /// The last committed entry. If the disk is full, the log may not get that far.
+    pub committed: LogId,
+    /// A term, and a log time that its leader has reached.
+    pub log_time: (Term, LogTime),
 }
 
 /// The result of [`LogWriter::perform`](crate::LogWriter::perform).

@@ -124,6 +124,7 @@ pub fn setup<D: Disk>(
         limits,
         bootstrap: storage.bootstrap.clone(),
         raft: Raft::new(config, storage.initial_state.clone(), now, seed),
+        stored_commit: storage.stored_commit,
         machine: KV_STORE.empty(),
         max_batch_bytes: 4 << 20,
         snapshot_policy: MANUAL_SNAPSHOTS,

@@ -303,7 +303,7 @@ fn restarted_node_does_not_authorize_from_stale_state() {
         query: encoded(|out| Query::Get { keys: vec![b"k"] }.encode(out)),
     };
     for request in [stale_read, watch(&KeyRange::all()), RequestBody::Snapshots] {
-        assert_eq!(request_as(&mut cluster, CLIENT, 1, request), "not_yet");
+        assert_eq!(request_as(&mut cluster, CLIENT, 1, request), "no_leader");
     }
     cluster.authenticate(ALICE, 1, &ClientIdentity::Node);
     let snapshots = request_as(&mut cluster, ALICE, 1, RequestBody::Snapshots);

@@ -31,6 +31,7 @@ mod permissions;
 mod preferred_leader;
 mod reads;
 mod reply_memory;
+mod restarts;
 mod scans;
 mod serde_machine;
 mod session_ownership;

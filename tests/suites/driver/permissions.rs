@@ -236,7 +236,9 @@ fn doc_name(request: &RequestBody) -> &'static str {
                 AdminRequest::Archive { report: None } => "health",
                 AdminRequest::Archive { .. } | AdminRequest::ArchiverReport(_) => "backup follow",
                 AdminRequest::Clients => "top",
-                AdminRequest::ObservedAddresses | AdminRequest::PeerState => "status",
+                AdminRequest::ObservedAddresses
+                | AdminRequest::PeerState
+                | AdminRequest::DataAge => "status",
                 AdminRequest::AnnounceGate(_) => "its announcement",
                 other => panic!("{other:?} has no row"),
             }
@@ -328,6 +330,7 @@ fn example_requests() -> Vec<RequestBody> {
         get_log_levels,
         AdminRequest::Clients,
         AdminRequest::ObservedAddresses,
+        AdminRequest::DataAge,
         AdminRequest::AnnounceGate(Default::default()),
         AdminRequest::LogLevels { set: Some(String::new()) },
         AdminRequest::CheckPermission(IntendedAction::Transfer),

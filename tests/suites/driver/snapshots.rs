@@ -442,7 +442,7 @@ fn snapshot_transfer_resumes_when_disk_has_space_again() {
 
 #[test]
 fn member_receiving_snapshot_redirects_reads_to_leader() {
-    let mut cluster = Cluster::new(frequent_snapshots());
+    let (mut cluster, _) = Cluster::start_and_settle(frequent_snapshots());
     let (_, lagging) = isolate_follower_and_write(&mut cluster, 100, 10_000);
     cluster.run_ms(50);
     cluster.stalled_file_threads.insert(lagging);

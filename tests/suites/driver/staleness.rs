@@ -6,6 +6,51 @@ use raft_wire::{Consistency, ReplyBody};
 
 use super::cluster::{Cluster, ClusterSpec};
 
+fn data_age(cluster: &Cluster, node: u16) -> Duration {
+    cluster.nodes[&node].driver.data_age(cluster.now).unwrap().age.expect("the node knows a bound")
+}
+
+#[test]
+fn data_age_is_small_on_a_current_node() {
+    let (mut cluster, _) = Cluster::start_and_settle(ClusterSpec::default());
+    cluster.run_ms(500);
+    for _ in 0..1000 {
+        cluster.step();
+        assert!((1..=3).all(|node| data_age(&cluster, node) < Duration::from_millis(250)));
+    }
+}
+
+#[test]
+fn data_age_grows_on_a_follower_that_hears_its_leader_but_lacks_entries() {
+    let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
+    let follower = leader % 3 + 1;
+    cluster.run_ms(500);
+    cluster.no_space_for_log.insert(follower);
+    // The follower keeps a megabyte in memory, and then takes no more.
+    for _ in 0..40 {
+        assert_eq!(cluster.write(leader, "key", &"x".repeat(60_000)), "done");
+    }
+    cluster.run_ms(3000);
+    let read = cluster.send_get(follower, "key", Consistency::Stale);
+    let ReplyBody::Answer { heard_ago, .. } = cluster.wait_for_reply(read) else { panic!() };
+    assert!(heard_ago.unwrap() < Duration::from_millis(50));
+    assert!(data_age(&cluster, follower) >= Duration::from_secs(3));
+    cluster.no_space_for_log.clear();
+    cluster.converge();
+    cluster.run_ms(500);
+    assert!(data_age(&cluster, follower) < Duration::from_millis(250));
+}
+
+#[test]
+fn data_age_covers_the_pause_of_a_leader_that_has_not_noticed_its_successor() {
+    let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
+    cluster.run_ms(500);
+    cluster.paused_nodes.insert(leader);
+    cluster.run_ms(5000);
+    assert!(cluster.nodes[&leader].driver.raft().leadership_term().is_some());
+    assert!(data_age(&cluster, leader) >= Duration::from_secs(5));
+}
+
 #[test]
 fn deposed_leader_reports_staleness_since_its_isolation() {
     let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());

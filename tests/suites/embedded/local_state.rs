@@ -395,3 +395,16 @@ fn _spawn_all_waits(node: Node<Tally>) {
         node.stopped().await
     });
 }
+
+#[test]
+fn first_read_after_a_restart_without_a_majority_sees_the_earlier_state() {
+    let (mut cluster, _) = start_cluster(3);
+    let mut client = cluster.client();
+    let last = [(); 3].map(|()| add(&mut client))[2];
+    cluster.node(1).wait_for_applied(last, WAIT_TIMEOUT).unwrap();
+    for id in [2, 3, 1] {
+        cluster.stop(id).unwrap();
+    }
+    cluster.restart(1).unwrap();
+    assert_eq!(total(cluster.node(1)), 300);
+}

@@ -151,6 +151,11 @@ impl AccessControl {
             AuthorizeError::Malformed(error) => {
                 RequestError::Malformed { subject: "request", error }
             }
+            AuthorizeError::Denied(_)
+                if may_be_stale && replica.needs_leader_to_apply(consensus) =>
+            {
+                RequestError::PermissionsNeedLeader
+            }
             AuthorizeError::Denied(_) if may_be_stale => RequestError::PermissionsChanging,
             AuthorizeError::Denied(denial) => RequestError::Denied(denial),
         })

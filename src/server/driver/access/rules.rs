@@ -116,7 +116,8 @@ fn authorize_query(
             }
             AdminRequest::Archive { report: None }
             | AdminRequest::ObservedAddresses
-            | AdminRequest::PeerState => Ok(()),
+            | AdminRequest::PeerState
+            | AdminRequest::DataAge => Ok(()),
             AdminRequest::Archive { .. } | AdminRequest::ArchiverReport(_) => {
                 requester.require_privilege(Privilege::Backup, "report a backup")
             }

@@ -60,6 +60,11 @@ pub enum RequestError {
          moment"
     )]
     PermissionsChanging,
+    #[error(
+        "the node's users and roles don't permit this, and only a leader can tell whether a later \
+         change of them is committed; nothing was done: start a majority of the nodes"
+    )]
+    PermissionsNeedLeader,
     #[error("the user's rights have changed")]
     RightsChanged,
 
@@ -93,6 +98,15 @@ pub enum RequestError {
     LoadingSnapshot,
     #[error("the node is catching up with its leader; nothing was done: try another node")]
     CatchingUp,
+    #[error(
+        "the node is still catching up after its start; nothing was done: try again in a moment"
+    )]
+    Replaying,
+    #[error(
+        "the node hasn't caught up since its start, and only a leader can bring it up to date; \
+         nothing was done: try another node, or start a majority of the nodes"
+    )]
+    ReplayNeedsLeader,
     #[error("only the leader accepts a gate's link")]
     LinkNeedsLeader,
     #[error("leadership is being transferred; try again in a moment")]
@@ -258,15 +272,19 @@ impl RequestError {
             | Self::FeatureLevelTooLow { is_temporary: false, .. }
             | Self::ResponseTooNew => RejectionCode::Unsupported,
             Self::PermissionsChanging
+            | Self::Replaying
             | Self::RightsChanged
             | Self::FeatureLevelTooLow { is_temporary: true, .. }
             | Self::NotCommittedYet
             | Self::SnapshotDisputed => RejectionCode::NotYet,
             Self::NotBootstrapped(_) => RejectionCode::NotFormed,
             Self::Stopping => RejectionCode::Stopping,
-            Self::NoLeader | Self::Isolated | Self::LoadingSnapshot | Self::LinkNeedsLeader => {
-                RejectionCode::NoLeader
-            }
+            Self::NoLeader
+            | Self::PermissionsNeedLeader
+            | Self::ReplayNeedsLeader
+            | Self::Isolated
+            | Self::LoadingSnapshot
+            | Self::LinkNeedsLeader => RejectionCode::NoLeader,
             Self::NotLeader { .. } | Self::CatchingUp => RejectionCode::NotLeader,
             Self::Transferring => RejectionCode::Transferring,
             Self::LeadershipLost | Self::Replaced => RejectionCode::LeadershipLost,

@@ -93,6 +93,8 @@ pub(crate) struct RaftHandle {
     /// The cluster's first entry. Snapshots contain it, and nodes that missed it request it.
     bootstrap_entry: BootstrapEntry,
     started_at: Time,
+    /// The clock after the latest read from a socket.
+    last_arrival: Time,
     last_pause: Option<ProcessPause>,
     leader_term: Option<Term>,
     shutdown: ShutdownState,
@@ -116,6 +118,7 @@ impl RaftHandle {
             limits,
             bootstrap_entry,
             started_at: now,
+            last_arrival: now,
             last_pause: None,
             leader_term: None,
             shutdown: ShutdownState::Running,
@@ -127,6 +130,12 @@ impl RaftHandle {
 
     pub(crate) const fn now(&self) -> Time {
         self.outbox.now
+    }
+
+    /// A time by which all requests so far had been sent. After a process pause within this
+    /// iteration, that is later than [`RaftHandle::now`].
+    pub(crate) fn arrival_time(&self) -> Time {
+        self.last_arrival.max(self.outbox.now)
     }
 
     pub(crate) const fn uptime(&self) -> Duration {
@@ -184,7 +193,12 @@ impl RaftHandle {
     }
 
     pub(crate) fn record_arrival_time(&mut self, now: Time) {
+        self.last_arrival = now;
         self.raft.record_arrival_time(now);
+    }
+
+    pub(crate) fn confirm_commit(&mut self) {
+        self.raft.confirm_commit();
     }
 
     pub(crate) fn set_apply_backlog(&mut self, has_backlog: bool) {

@@ -143,8 +143,8 @@ impl JobScheduler {
             queries.push(MachineQuery { user, bytes: read.query.clone() });
             reads.push(read);
         }
-        // Local reads wait while a snapshot replaces the state, and must not delay a shutdown.
-        let can_read = !replica.is_loading_in_place() && !consensus.is_stopping();
+        // Local reads wait whenever a stale read would be rejected, and must not delay a shutdown.
+        let can_read = replica.check_read_floor(consensus).is_ok() && !consensus.is_stopping();
         let local_reads = self.local_reads.take_if(|_| can_read);
         if reads.is_empty() && local_reads.is_none() {
             return had_reads;

@@ -206,7 +206,7 @@ impl LogQueue {
     }
 
     /// Whether [`LogQueue::stop`] has yet to be called.
-    pub(super) fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.stop_state == StopState::Running
     }
 

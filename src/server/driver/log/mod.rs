@@ -24,7 +24,7 @@ use std::mem;
 use raft_consensus::WriteRequest;
 use raft_model::{Batch, EntryHeader, Index, LogTime, Time};
 use raft_ops::metrics::Histogram;
-use raft_storage::MetadataUpdate;
+use raft_storage::{MetadataUpdate, ShutdownRecord};
 
 pub use self::archive::ArchiveMonitor;
 pub(crate) use self::entry_cache::EntryCache;
@@ -175,8 +175,12 @@ impl Log {
     /// Submits the next task to the log thread if it is idle. Returns whether a task was submitted.
     pub(crate) fn start_write(&mut self, consensus: &mut RaftHandle, pacing: WritePacing) -> bool {
         if consensus.is_closing_log() && self.writes.is_running() {
-            let (term, time) = consensus.raft().resumable_log_time();
-            self.writes.queue_metadata(MetadataUpdate::StopTime(term, time));
+            let raft = consensus.raft();
+            self.writes.queue_metadata(MetadataUpdate::Shutdown(ShutdownRecord {
+                term: raft.hard_state().term,
+                committed: raft.log_id_at(raft.commit_index()).expect("the log has its commit"),
+                log_time: raft.resumable_log_time(),
+            }));
             self.writes.stop();
         }
         self.writes.pacing = pacing;

@@ -118,7 +118,9 @@ impl Replica {
             | MessageBody::Append(AppendEntries { commit, .. }) => {
                 self.backlog.leader_commit = self.backlog.leader_commit.max(*commit);
             }
-            MessageBody::ReadIndex(_) => self.checkpoints.on_read(now),
+            MessageBody::ReadIndex(id) if id.probe_time().is_none() => {
+                self.checkpoints.on_read(now)
+            }
             _ => {}
         }
     }
@@ -166,6 +168,7 @@ impl Replica {
     pub(crate) fn check_backlog(&mut self, consensus: &mut RaftHandle) {
         self.apply_queue.clamp_replay_end(consensus.raft().last_log_id().index);
         self.report_end_of_replay(consensus.outbox());
+        self.update_read_floor(consensus);
         let applied = self.applied_index();
         let known_commit = self.highest_known_commit(consensus);
         let timeout = consensus.election_timeout();
@@ -208,7 +211,7 @@ impl Replica {
     }
 
     /// The highest index that this node knows to be committed, even if it lacks that entry.
-    fn highest_known_commit(&self, consensus: &RaftHandle) -> Index {
+    pub(super) fn highest_known_commit(&self, consensus: &RaftHandle) -> Index {
         consensus.raft().commit_index().max(self.backlog.leader_commit)
     }
 

@@ -18,12 +18,13 @@ mod pending_writes;
 mod queries;
 mod reads;
 mod request_target;
+mod stale_reads;
 mod writes;
 
 use std::any::Any;
 use std::time::Duration;
 
-use raft_model::{LogId, Time};
+use raft_model::{Index, LogId, Time};
 use raft_ops::metrics::Histogram;
 use raft_state::machine::state::CommonState;
 
@@ -39,6 +40,7 @@ use self::lease_renewal::LeaseRenewal;
 use self::pending_reads::PendingReads;
 pub(crate) use self::pending_writes::DecidedWrite;
 use self::pending_writes::PendingWrites;
+use self::stale_reads::StaleReads;
 pub(crate) use self::writes::{LEADERSHIP_LOST, TIMED_OUT};
 use super::clients::Clients;
 use super::consensus::{NodeEvent, RaftHandle, earliest};
@@ -60,6 +62,7 @@ pub(crate) struct Replica {
     copy_estimate: CopyEstimate,
     writes: PendingWrites,
     reads: PendingReads,
+    stale_reads: StaleReads,
     commit_latency: Histogram,
     /// Schedules checkpoints.
     checkpoints: CheckpointTracker,
@@ -69,17 +72,23 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
-    pub(crate) fn new(consensus: &RaftHandle, MachineState(machine): MachineState) -> Replica {
+    pub(crate) fn new(
+        consensus: &RaftHandle,
+        MachineState(machine): MachineState,
+        stored_commit: Index,
+    ) -> Replica {
         let applied = machine.common().applied().index;
+        let last = consensus.raft().last_log_id().index;
         Replica {
             machine_name: machine.machine_type().name,
             is_loading_in_place: false,
             treats_data_as_large: false,
-            apply_queue: ApplyQueue::new(applied, consensus.raft().last_log_id().index),
+            apply_queue: ApplyQueue::new(applied, last),
             heavy_entry: None,
             copy_estimate: CopyEstimate::default(),
             writes: PendingWrites::default(),
             reads: PendingReads::default(),
+            stale_reads: StaleReads::new(stored_commit, applied, last),
             commit_latency: Histogram::default(),
             checkpoints: CheckpointTracker::new(
                 consensus.local_member(),

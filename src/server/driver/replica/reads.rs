@@ -36,6 +36,7 @@ impl Replica {
             // This node has dropped its data to load a snapshot. Another node can respond sooner.
             _ if self.is_loading_in_place => Err(RequestError::LoadingSnapshot),
             Consistency::Stale => {
+                self.check_read_floor(consensus)?;
                 self.reads.push_ready(read);
                 Ok(())
             }

@@ -137,7 +137,8 @@ fn check_certificate(
             Some(_) => Err("a node needs a certificate to connect with TLS".to_owned()),
             None if needs_certificate => Err(format!(
                 "a client needs a certificate for a user of the cluster {cluster_name}, or a token of \
-                 a user that this node knows: if the token is new, try again in a moment"
+                 a user that this node knows: if the token is new, try again once the node has \
+                 caught up with a leader"
             )),
             None => Ok(ClientIdentity::Anonymous),
         };

@@ -56,6 +56,12 @@ fn rejection_error(rejection: &RejectedError, context: &Context) -> CliError {
     let text = rejection.reason.to_string();
     match &rejection.reason {
         RejectionReason::CannotConnect => connect_error(&rejection.tried),
+        // A stale read seldom needs a leader, so show why this one does.
+        RejectionReason::NoLeader if context.consistency() == raft_wire::Consistency::Stale => {
+            let mut answered = rejection.tried.clone();
+            answered.retain(|attempt| matches!(attempt.result, AttemptResult::Refused { .. }));
+            no_leader_error(context).details(format_attempts(&answered))
+        }
         RejectionReason::NoLeader => no_leader_error(context),
         RejectionReason::TimedOut(_) => CliError::new(ErrorCode::TimedOut, text)
             .details(format_attempts(&rejection.tried))

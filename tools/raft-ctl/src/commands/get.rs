@@ -11,7 +11,7 @@ use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
 use raft_ctl_core::input;
 use raft_ctl_core::output::{self, Blob, JSON_VERSION, Output};
-use raft_ctl_core::staleness::Staleness;
+use raft_ctl_core::staleness::{Staleness, measured_read};
 use raft_model::Index;
 use raft_state::kv::{MAX_KEY_BYTES, Scan};
 use serde::Serialize;
@@ -33,8 +33,8 @@ struct GetJson<'a> {
     version: Option<u64>,
     mod_index: Option<u64>,
     read_index: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    age_seconds: Option<Staleness>,
+    #[serde(flatten)]
+    staleness: Option<Staleness>,
 }
 
 /// The result of reading one key.
@@ -44,6 +44,7 @@ pub(super) struct KeyLookup {
     pub(super) value: Option<Value>,
     pub(super) collection: Option<CollectionChunk>,
     read_index: Index,
+    pub(super) staleness: Option<Staleness>,
 }
 
 pub(crate) fn run(args: &GetArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
@@ -59,9 +60,8 @@ pub(crate) fn run(args: &GetArgs, context: &Context, out: &mut Output) -> Result
     let mut max_staleness: Option<Staleness> = None;
     while !remaining_keys.is_empty() {
         let batch = &remaining_keys[..remaining_keys.len().min(MAX_KEYS_PER_REQUEST)];
-        let response = context.request(|client| client.get(batch))?;
-        let staleness = Staleness::from_response(&response, context);
-        max_staleness = staleness.map(|staleness| staleness.max_with(max_staleness));
+        let (response, staleness) =
+            context.request(|client| measured_read(client, |client| client.get(batch)))?;
         for (key, value) in batch.iter().zip(&response.answer) {
             // A plain read returns a Redis collection as an empty value, so read such a key again
             // with its type.
@@ -73,9 +73,11 @@ pub(crate) fn run(args: &GetArgs, context: &Context, out: &mut Output) -> Result
                     value: value.clone(),
                     collection: None,
                     read_index: response.read_index,
+                    staleness,
                 }
             };
-            print_lookup(key, &lookup, staleness, args, out)?;
+            max_staleness = lookup.staleness.map(|staleness| staleness.max_with(max_staleness));
+            print_lookup(key, &lookup, args, out)?;
             if lookup.value.is_none() {
                 exit = Exit::NegativeResult;
             }
@@ -103,13 +105,8 @@ fn run_at_index(
     let values = values.collect::<Result<Vec<_>, _>>()?;
     let exit = if values.contains(&None) { Exit::NegativeResult } else { Exit::Success };
     for (key, value) in keys.iter().zip(values) {
-        print_lookup(
-            key,
-            &KeyLookup { value, collection: None, read_index: index },
-            None,
-            args,
-            out,
-        )?;
+        let lookup = KeyLookup { value, collection: None, read_index: index, staleness: None };
+        print_lookup(key, &lookup, args, out)?;
     }
     Ok(exit)
 }
@@ -118,7 +115,6 @@ fn run_at_index(
 fn print_lookup(
     key: &[u8],
     lookup: &KeyLookup,
-    staleness: Option<Staleness>,
     args: &GetArgs,
     out: &mut Output,
 ) -> Result<(), CliError> {
@@ -133,7 +129,7 @@ fn print_lookup(
             version: value.map(|value| value.version),
             mod_index: value.map(|value| value.mod_index.0),
             read_index: lookup.read_index.0,
-            age_seconds: staleness,
+            staleness: lookup.staleness,
         });
     }
     match &lookup.collection {
@@ -144,10 +140,12 @@ fn print_lookup(
 
 /// Reads a key along with its type. For a collection, only the first elements are read.
 pub(super) fn read_typed(key: &[u8], context: &Context) -> Result<KeyLookup, CliError> {
-    let mut lookup = KeyLookup { value: None, collection: None, read_index: Index::ZERO };
+    let mut lookup =
+        KeyLookup { value: None, collection: None, read_index: Index::ZERO, staleness: None };
     let end = single_key_scan_end(key);
     let scan = Scan { prefix: key, to: &end, ..Scan::ALL };
-    KeyScanner::new(context, scan, ScanDetail::Preview).for_each_page(|page, _keys_read| {
+    let mut scanner = KeyScanner::new(context, scan, ScanDetail::Preview);
+    scanner.for_each_page(|page, _keys_read| {
         lookup.read_index = page.read_index;
         let Some(record) = page.answer.records.first() else { return Ok(()) };
         let TypedRecord { version, mod_index, content, .. } = record.clone();
@@ -160,7 +158,7 @@ pub(super) fn read_typed(key: &[u8], context: &Context) -> Result<KeyLookup, Cli
         lookup.value = Some(Value { value, version, mod_index });
         Ok(())
     })?;
-    Ok(lookup)
+    Ok(KeyLookup { staleness: scanner.staleness, ..lookup })
 }
 
 /// The end bound that restricts a scan with `key` as its prefix to that key alone.

@@ -9,11 +9,25 @@ use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
 use raft_ctl_core::input;
 use raft_ctl_core::output::{self, Blob, JSON_VERSION, Output, SUCCESS_STYLE, styled};
+use raft_ctl_core::staleness::{Staleness, measured_read};
 use raft_model::LogTime;
 use raft_state::kv::{ExpiryPolicy, Operation};
+use serde::Serialize;
 use serde_json::json;
 
 use super::write;
+
+#[derive(Serialize)]
+struct TtlJson<'a> {
+    v: u32,
+    key: Blob<'a>,
+    exists: bool,
+    ttl_seconds: Option<f64>,
+    session: Option<Blob<'a>>,
+    read_index: u64,
+    #[serde(flatten)]
+    staleness: Option<Staleness>,
+}
 
 pub(crate) fn run(args: &TtlArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let key = input::parse_key(&args.key)?;
@@ -38,17 +52,29 @@ pub(crate) fn run(args: &TtlArgs, context: &Context, out: &mut Output) -> Result
 
 /// Returns whether the key exists.
 fn print_ttl(key: &[u8], context: &Context, out: &mut Output) -> Result<bool, CliError> {
-    let response = context.request(|client| client.expiry(key))?;
+    let (response, staleness) =
+        context.request(|client| measured_read(client, |client| client.expiry(key)))?;
     let expiry = response.answer.as_ref().unwrap_or(&KeyExpiry::Permanent);
     let (text, ttl_seconds, session) = describe_expiry(expiry, response.log_time);
     let exists = response.answer.is_some();
     if out.is_json() {
-        out.print_json(&json!({
-            "v": JSON_VERSION, "key": Blob(key), "exists": exists, "ttl_seconds": ttl_seconds,
-            "session": session, "read_index": response.read_index.0,
-        }))?;
-    } else if exists {
+        out.print_json(&TtlJson {
+            v: JSON_VERSION,
+            key: Blob(key),
+            exists,
+            ttl_seconds,
+            session,
+            read_index: response.read_index.0,
+            staleness,
+        })?;
+        return Ok(exists);
+    }
+    if exists {
         out.print_line(text)?;
+    }
+    if let Some(staleness) = staleness {
+        out.flush()?;
+        staleness.print();
     }
     Ok(exists)
 }

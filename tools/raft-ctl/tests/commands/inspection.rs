@@ -346,18 +346,18 @@ fn open_loop_bench_does_not_exceed_its_rate() {
 }
 
 #[test]
-fn stale_reads_report_their_age() {
+fn stale_reads_from_an_older_node_have_no_data_age() {
     let cluster = FakeCluster::start(NodeBehavior::Healthy);
     cluster.run_ok("put k v");
     let output = cluster.run_line("get k --consistency stale");
     assert_eq!((output.code, output.stdout.as_str()), (0, "v\n"));
-    assert_eq!(output.stderr, "note: stale: the node heard from a leader 1.5 s ago\n");
-    let output = cluster.run_line("scan --consistency stale");
-    assert_eq!(output.stderr, "note: stale: the node heard from a leader 1.5 s ago\n");
+    let note = "note: stale: the data may be of any age, although the node heard from a leader 1.5 s ago\n";
+    assert_eq!(output.stderr, note);
+    assert_eq!(cluster.run_line("scan --consistency stale").stderr, note);
     for command in ["get", "scan"] {
         let output = cluster
             .run(&[command, "k", "--consistency", "stale", "--json"])
-            .expect_stdout("\"age_seconds\":1.5");
+            .expect_stdout("\"age_seconds\":1.5,\"data_age_seconds\":null");
         assert_eq!(output.stderr, "");
     }
     assert_eq!(cluster.run_line("get k").stderr, "");

@@ -355,6 +355,9 @@ impl NodeState {
             // Act like a node before version 0.6. The tests with real nodes cover
             // collections.
             return rejection(RejectionCode::BadRequest);
+        } else if AdminRequest::decode(query) == Ok(AdminRequest::DataAge) {
+            // Act like a node before version 0.13.
+            return rejection(RejectionCode::BadRequest);
         } else if AdminRequest::matches_tag(query) {
             out.extend(
                 self.handle_admin_request(&AdminRequest::decode(query).unwrap()).into_bytes(),

@@ -50,8 +50,8 @@ struct ScanTrailer<'a> {
     keys: u64,
     read_index: u64,
     cursor: Option<Blob<'a>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    age_seconds: Option<Staleness>,
+    #[serde(flatten)]
+    staleness: Option<Staleness>,
 }
 
 impl RecordObject<'_> {
@@ -95,11 +95,8 @@ pub fn run(args: &ScanArgs, context: &Context, out: &mut Output) -> Result<Exit,
     let scan = Scan { keys_only: args.keys_only, ..scan_from_args(&args.keys)? };
     let mut scanner = KeyScanner::new(context, scan, ScanDetail::MetadataOnly);
     scanner.limit = args.limit.unwrap_or(u64::MAX);
-    let mut max_staleness = None;
     let width = kv_format::line_width(args.full, out);
     scanner.for_each_page(|page, _| {
-        max_staleness = Staleness::from_response(page, context)
-            .map(|staleness| staleness.max_with(max_staleness));
         for record in &page.answer.records {
             print_record(record, args.keys_only, width, out)?;
         }
@@ -113,14 +110,13 @@ pub fn run(args: &ScanArgs, context: &Context, out: &mut Output) -> Result<Exit,
         // After a failover, the pages have different read indexes. A watch that starts from the
         // lowest one may repeat changes, but misses none.
         let read_index = scanner.lowest_read_index().0;
-        let age_seconds = max_staleness;
         out.print_json(&ScanTrailer {
             v: JSON_VERSION,
             end: true,
             keys,
             read_index,
             cursor,
-            age_seconds,
+            staleness: scanner.staleness,
         })?;
         return Ok(Exit::Success);
     }
@@ -132,7 +128,7 @@ pub fn run(args: &ScanArgs, context: &Context, out: &mut Output) -> Result<Exit,
         let keys = output::pluralize(scanner.keys_read, "key", "keys");
         out.print_line(styled(DIM, format!("{keys}{resume_hint}")))?;
     }
-    if let Some(staleness) = max_staleness {
+    if let Some(staleness) = scanner.staleness {
         out.flush()?;
         staleness.print();
     }

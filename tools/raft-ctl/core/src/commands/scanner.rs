@@ -20,6 +20,7 @@ use crate::context::Context;
 use crate::diagnose;
 use crate::error::CliError;
 use crate::output;
+use crate::staleness::{Staleness, StalenessMeter};
 
 /// The maximum number of times that a collection is restarted because it changed during an
 /// interruption.
@@ -66,6 +67,8 @@ pub struct KeyScanner<'a> {
     pub keys_read: u64,
     /// `None` before the first page.
     read_indexes: Option<ReadIndexRange>,
+    /// That of the stalest page, if the scan is stale.
+    pub staleness: Option<Staleness>,
 }
 
 impl<'a> KeyScanner<'a> {
@@ -81,6 +84,7 @@ impl<'a> KeyScanner<'a> {
             restart_count: 0,
             keys_read: 0,
             read_indexes: None,
+            staleness: None,
         }
     }
 
@@ -96,6 +100,8 @@ impl<'a> KeyScanner<'a> {
             let Some(cursor) = self.cursor.clone() else { break };
             let limit = u32::try_from(self.limit - self.keys_read).unwrap_or(u32::MAX);
             let scan = Scan { limit, ..self.scan.next_page(&cursor) };
+            let meter = StalenessMeter::start(&mut client)
+                .map_err(|error| diagnose::to_cli_error(&error, self.context))?;
             let pages = match self.request_pages(&mut client, kind, scan) {
                 Ok(pages) => pages,
                 Err(error) if kind == RequestKind::TypedScan && is_unsupported_query(&error) => {
@@ -117,6 +123,7 @@ impl<'a> KeyScanner<'a> {
                     self.advance_past(record);
                 }
                 self.record_read_index(page.read_index);
+                self.staleness = meter.measure(&page).map(|page| page.max_with(self.staleness));
                 on_page(&page, self.keys_read)?;
                 // Advance the cursor last, so that it still points to this page if `on_page` fails.
                 self.cursor = page.answer.cursor;

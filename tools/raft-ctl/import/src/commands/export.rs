@@ -82,6 +82,9 @@ pub fn run(args: &ExportArgs, context: &Context, out: &mut Output) -> Result<Exi
         output::pluralize(scanner.keys_read, "key", "keys")
     ));
     scanner.warn_if_inconsistent();
+    if let Some(staleness) = scanner.staleness {
+        staleness.print();
+    }
     Ok(Exit::Success)
 }
 

@@ -140,10 +140,8 @@ pub(super) fn list_keys(request: &KeyRequest<'_>, context: &Context) -> Result<V
     scanner.needs_lengths = true;
     scanner.limit = KEYS_PER_PAGE;
     let mut records: Vec<TypedRecord> = Vec::new();
-    let mut staleness = None;
     scanner.for_each_page(|page, _| {
         records.extend_from_slice(&page.answer.records);
-        staleness = Staleness::from_response(page, context);
         Ok(())
     })?;
     let response = inspect_records(&records, context)?;
@@ -168,7 +166,7 @@ pub(super) fn list_keys(request: &KeyRequest<'_>, context: &Context) -> Result<V
     Ok(json!({
         "keys": rows.collect::<Vec<_>>(),
         "next": scanner.cursor.as_deref().map(escape_for_ui),
-        "stale": staleness.map(Staleness::describe),
+        "stale": scanner.staleness.map(Staleness::describe),
     }))
 }
 
@@ -177,7 +175,7 @@ pub(super) fn get_key(request: &KeyRequest<'_>, context: &Context) -> Result<Val
     let key = request.key_parameter("key")?;
     // Unlike a prefix, a key must not be empty.
     input::validate_key(&key).map_err(CliError::usage)?;
-    let get::KeyLookup { value, collection, .. } = get::read_typed(&key, context)?;
+    let get::KeyLookup { value, collection, staleness, .. } = get::read_typed(&key, context)?;
     let response = context.request(|client| client.expiry(&key))?;
     // The key may have been created or deleted between the two requests.
     let (Some(value), Some(expiry)) = (value, &response.answer) else { return Ok(Value::Null) };
@@ -202,7 +200,7 @@ pub(super) fn get_key(request: &KeyRequest<'_>, context: &Context) -> Result<Val
         "is_cut": bytes.len() > MAX_DISPLAYED_VALUE_BYTES,
         "length": collection.map(|collection| collection.length),
         "elements": collection.map(format_elements),
-        "stale": Staleness::from_response(&response, context).map(Staleness::describe),
+        "stale": staleness.map(Staleness::describe),
     }))
 }
 

@@ -26,8 +26,8 @@ struct DuJson<'a> {
     /// The prefixes beyond --limit.
     others: OmittedJson,
     read_index: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    age_seconds: Option<Staleness>,
+    #[serde(flatten)]
+    staleness: Option<Staleness>,
 }
 
 #[derive(Serialize)]
@@ -52,14 +52,11 @@ pub fn run(args: &DuArgs, context: &Context, out: &mut Output) -> Result<Exit, C
     let GroupingArgs { depth, delimiter, limit } = &args.grouping;
     let mut aggregator = UsageAggregator::new(prefix.len(), *depth, delimiter.as_bytes(), *limit);
     let mut progress = Progress::counter("keys read");
-    let mut max_staleness = None;
     scanner.for_each_page(|page, keys_read| {
         for record in &page.answer.records {
             aggregator.add(&record.key, value_bytes(&record.content));
         }
         progress.set_position(keys_read);
-        max_staleness = Staleness::from_response(page, context)
-            .map(|staleness| staleness.max_with(max_staleness));
         Ok(())
     })?;
     drop(progress);
@@ -77,13 +74,13 @@ pub fn run(args: &DuArgs, context: &Context, out: &mut Output) -> Result<Exit, C
             prefixes: prefixes.collect(),
             others: OmittedJson { prefixes: report.omitted_prefix_count, keys: key_count, bytes },
             read_index: scanner.lowest_read_index().0,
-            age_seconds: max_staleness,
+            staleness: scanner.staleness,
         })?;
     } else {
         print_table(&report, total, out)?;
         out.flush()?;
-        if let Some(max_staleness) = max_staleness {
-            max_staleness.print();
+        if let Some(staleness) = scanner.staleness {
+            staleness.print();
         }
     }
     scanner.warn_if_inconsistent();
