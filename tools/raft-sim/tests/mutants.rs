@@ -24,7 +24,7 @@ fn workspace_root() -> PathBuf {
 
 /// The id prefix and the number of entries for each category in the catalogue of failures that
 /// mutants must cover: consensus, `AutoJoin`, identity, storage, the dispatcher, the Redis proxy,
-/// etcd watches, the archive, overload, and the fast paths.
+/// etcd watches, the archive, overload, the fast paths, and stale reads.
 const CATEGORIES: &[(char, u32)] = &[
     ('C', 73),
     ('J', 6),
@@ -36,6 +36,7 @@ const CATEGORIES: &[(char, u32)] = &[
     ('A', 5),
     ('O', 3),
     ('F', 5),
+    ('R', 10),
 ];
 
 /// The directories with the production code that the simulator runs.

@@ -69,6 +69,8 @@ pub(crate) enum SimEvent {
     CheckLeaders,
     /// All faults end.
     Heal,
+    /// The examiner may send its requests to another node.
+    ExaminerTimer,
     /// The recovery of the cluster is checked.
     CheckRecovery,
 }

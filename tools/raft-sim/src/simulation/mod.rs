@@ -32,6 +32,7 @@ use self::clients::SimClient;
 use self::clients::auth::{AuthClient, AuthHistory};
 use self::clients::connection::Timer;
 use self::clients::dispatchers::SharedDispatcher;
+use self::clients::examiner::{EXAMINER_INDEX, Examiner};
 use self::clients::operator::Operator;
 use self::clients::watcher::Watcher;
 use self::custom_machine::CustomMachineHooks;
@@ -143,9 +144,12 @@ struct Simulation {
     /// The clients that test permissions. Their client indexes follow those of `watchers`.
     auth_clients: Vec<AuthClient>,
     auth_history: AuthHistory,
+    examiner: Option<Examiner>,
     /// The clients' requests and responses, which are checked at the end.
     history: History,
     checker: ClusterChecker,
+    /// Each commit index that the cluster has had, and when a node first knew of it.
+    commit_times: Vec<(Index, u64)>,
     /// `None` if the nodes run the key-value store.
     custom_machine: Option<CustomMachineHooks>,
     /// All entries that any node has written. They are recorded only if the final checks replay the
@@ -216,9 +220,11 @@ impl Simulation {
                 scenario.total_clients() + watchers.len(),
             ),
             auth_history: AuthHistory::default(),
+            examiner: Examiner::new(scenario),
             watchers,
             history: History::new(),
             checker: ClusterChecker::default(),
+            commit_times: Vec::new(),
             custom_machine: None,
             written_batches: Vec::new(),
             faults: FaultInjector::new(scenario),
@@ -274,8 +280,9 @@ impl Simulation {
         self.schedule_leader_check();
     }
 
-    /// Schedules the first run of each client, watcher and auth client.
+    /// Schedules the first run of each client, watcher and auth client, and of the examiner.
     fn start_clients(&mut self) {
+        self.queue.push(0, SimEvent::ExaminerTimer);
         for client in 0..self.clients.len() + self.watchers.len() {
             let at = self.rng.below(200_000_000);
             self.queue.push(at, SimEvent::ClientTimer { client, timer_generation: 0 });
@@ -361,6 +368,7 @@ impl Simulation {
             SimEvent::LoadTimer { index, timer_generation } => {
                 self.on_load_timer(index, timer_generation)
             }
+            SimEvent::ExaminerTimer => self.on_examiner_timer(),
             SimEvent::StartOverload => self.start_overload(),
             SimEvent::EndOverload => self.end_overload(),
             SimEvent::Fault => {
@@ -402,6 +410,9 @@ impl Simulation {
             for readiness in readiness_events {
                 match readiness.owner {
                     SocketOwner::Host(host_id) => self.wake_host(host_id, readiness),
+                    SocketOwner::Client(EXAMINER_INDEX) => {
+                        self.wake_examiner(readiness.connection_id)
+                    }
                     SocketOwner::Client(client) => {
                         self.run_client(client, Some(readiness.connection_id))
                     }

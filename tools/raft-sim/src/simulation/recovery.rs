@@ -105,6 +105,7 @@ impl Simulation {
             self.kill(host_id, crash_kind);
         } else if crash_kind == CrashKind::PowerLoss {
             self.hosts[host_id].disk.lose_power(self.now);
+            self.hosts[host_id].read_floor.lose_power();
         }
     }
 

@@ -81,6 +81,8 @@ pub(crate) struct AuthHistory {
     last_index: Index,
     /// The index of the last acknowledged permission change.
     last_acked_index: Index,
+    /// The index of the acknowledged change that enabled permissions.
+    enabled_at: Option<Index>,
     responses: Vec<GuestResponse>,
 }
 
@@ -105,6 +107,11 @@ impl AuthHistory {
                 self.changes.insert((id.index, id.term), entry.payload().to_vec());
             }
         }
+    }
+
+    /// Whether the state as of `index` enforces permissions, and so knows the admin.
+    pub(crate) fn is_admin_known_at(&self, index: Index) -> bool {
+        self.enabled_at.is_some_and(|enabled_at| enabled_at <= index)
     }
 
     /// Returns a violation if the guest received a response that contradicts the committed
@@ -306,6 +313,9 @@ impl AuthClient {
             (AuthRequestKind::ChangePermissions, ReplyBody::Done { at, .. }) => {
                 history.last_acked_index = history.last_acked_index.max(at.index);
                 self.completed_changes += 1;
+                if self.completed_changes == setup_changes().len() {
+                    history.enabled_at = Some(at.index);
+                }
             }
             (AuthRequestKind::Write, ReplyBody::Done { at, .. }) => {
                 history.responses.push(GuestResponse::Write(at.index))

@@ -11,6 +11,7 @@ pub(super) mod dispatchers;
 mod election;
 #[cfg(feature = "store")]
 mod etcd;
+pub(super) mod examiner;
 mod expiry;
 pub(super) mod leader_probe;
 #[cfg(feature = "store")]

@@ -27,6 +27,9 @@ impl Simulation {
         let is_read_only = self.hosts[host_id].disk.is_read_only();
         // Once the faults have ended, an operator power-cycles a host whose disk is read-only.
         let needs_power_cycle = is_read_only && self.phase != SimulationPhase::Faulty;
+        if matches!(exit, ExitReason::Clean) {
+            self.record_clean_stop(host_id);
+        }
         self.drop_process(
             host_id,
             if needs_power_cycle { CrashKind::PowerLoss } else { CrashKind::ProcessKill },
@@ -131,6 +134,7 @@ impl Simulation {
     /// Cleans up after a dead process. Its disk completes the operations that were due by time
     /// `at`.
     pub(super) fn drop_process(&mut self, host_id: usize, crash_kind: CrashKind, at: u64) {
+        self.update_read_floor(host_id, crash_kind);
         let now = self.now;
         let host = &mut self.hosts[host_id];
         if crash_kind == CrashKind::PowerLoss {

@@ -28,6 +28,7 @@ use super::faults::bootstraps::initial_bootstrap_mode;
 use super::invariants::admission::AdmissionChecker;
 use super::invariants::forks::{DirectoryView, ProcessView};
 use super::invariants::retries::RetryChecker;
+use super::invariants::stale_reads::{CommitKnowledge, ReadFloor};
 use super::network::socket_addr;
 use super::scenario::{Fault, Scenario};
 use crate::disk::SimulatedDisk;
@@ -81,6 +82,7 @@ pub(crate) struct SimHost {
     pub(crate) is_clone: bool,
     /// What the checker knows about the data directory.
     pub(crate) directory: DirectoryView,
+    pub(crate) read_floor: ReadFloor,
     /// Whether a file has disappeared since the last start.
     pub(crate) has_lost_file: bool,
     /// The number of log writes that were misdirected since the last start.
@@ -118,6 +120,7 @@ pub(crate) struct ProcessState {
     pub(crate) retries: RetryChecker,
     /// The state of the process at the last check.
     pub(crate) view: ProcessView,
+    pub(crate) commit_knowledge: CommitKnowledge,
     /// The host id and generation of each peer process that could prove, when this process started,
     /// that this node had lost entries or terms.
     pub(crate) loss_witnesses: Vec<(usize, u64)>,
@@ -168,6 +171,7 @@ impl SimHost {
             is_intruder: false,
             is_clone: false,
             directory: DirectoryView::default(),
+            read_floor: ReadFloor::default(),
             has_lost_file: false,
             misdirected_writes: 0,
         }

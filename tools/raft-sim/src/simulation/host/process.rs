@@ -177,6 +177,7 @@ impl Simulation {
         // A leader may still rely on the lease grant of this node's previous process.
         self.check_leases();
         self.notify_operators_of_start(host_id);
+        self.examine(host_id);
         self.maybe_disrupt_join(host_id);
     }
 
@@ -469,7 +470,7 @@ impl Simulation {
         if host.driver().is_none() || mem::replace(&mut host.process.is_member, true) {
             return Ok(());
         }
-        let result = self.check_recovered_state(host_id);
+        let result = self.check_recovered_state(host_id).and(self.check_restored_commit(host_id));
         if let Some(raft) = self.hosts[host_id].raft() {
             self.ledgers[host_id].on_process_start(raft);
             self.observed[host_id].reset(raft);
@@ -523,6 +524,7 @@ impl Simulation {
         }
         let result = result.and_then(|()| self.check_sent_messages(host_id, &events));
         let result = result.and_then(|()| self.check_admissions(host_id, &events));
+        let result = result.and_then(|()| self.check_stale_reads(host_id));
         let result = result.and_then(|()| self.check_queue_limits(host_id));
         let result = result.and_then(|()| self.check_voters(host_id));
         let result = result.and_then(|()| self.check_auto_join(host_id, &events));

@@ -13,6 +13,7 @@ pub(super) mod ledger_set;
 mod queue_limits;
 pub(super) mod quorum;
 pub(super) mod retries;
+pub(super) mod stale_reads;
 pub(super) mod tap;
 pub(super) mod voter_checks;
 
