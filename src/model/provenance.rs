@@ -140,7 +140,7 @@ impl Provenance {
 
     /// Records that `entry` was committed by `term`, unless a later entry is known to be.
     pub fn record_commit(&mut self, entry: LogId, term: Option<Term>) {
-        if entry > self.committed {
+        if (entry, term.is_some()) > (self.committed, self.commit_term.is_some()) {
             (self.committed, self.commit_term) = (entry, term);
         }
     }

@@ -27,8 +27,9 @@ type ReadOutcome<T> = Result<thread::Result<T>, NodeStoppedError>;
 
 impl<M: 'static> Node<M> {
     /// Calls `read` with this node's state machine, and returns its result. This needs neither a
-    /// leader nor a majority, so **the state may be outdated**. It is as current as a [`Leadership`](super::Leadership) or [`Node::wait_for_applied`]
-    /// promises. For a linearizable read on any node, send a query with a [client](Node::client).
+    /// leader nor a majority, so **the state may be outdated**. It is as current as a
+    /// [`Leadership`](super::Leadership) or [`Node::wait_for_applied`] promises. For a linearizable
+    /// read on any node, send a query with a [client](Node::client).
     ///
     /// `read` runs on the state machine's thread between two batches of commands, and delays them
     /// as a query does. It waits while the node loads the leader's snapshot, and after a start until

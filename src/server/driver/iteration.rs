@@ -203,6 +203,7 @@ impl Driver {
         self.continue_shutdown();
         self.members.check_preferred_leader(&mut self.consensus);
         self.replica.report_replay(self.consensus.outbox());
+        self.replica.report_replayed_checkpoint(&mut self.consensus);
         if self.can_propose() {
             let is_snapshot_due =
                 self.snapshots.schedule().is_due(self.consensus.raft().log_time());

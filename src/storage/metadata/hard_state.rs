@@ -81,7 +81,8 @@ impl QuarantineReason {
 /// What the node knew at its last clean shutdown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct LastStop {
-    /// Unlike the provenance's commit index, this may be beyond the end of the log.
+    /// Startup raises it to the provenance's commit index. Unlike that, it remains if it is beyond
+    /// the end of the log.
     pub(crate) commit_index: Index,
     /// The log time, and the term whose leader had reached that time.
     pub(crate) time: (Term, LogTime),

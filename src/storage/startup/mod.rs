@@ -289,6 +289,9 @@ fn finish_recovery<D: Disk>(
         record.boot = boot;
         // The node is about to serve this commit index, which the last process may not have synced.
         record.provenance = load_provenance(&shared.disk, &shared.layout, record);
+        // The provenance forgets a commit that the log lacks.
+        let stop_index = &mut record.last_stop.commit_index;
+        *stop_index = record.provenance.committed.index.max(*stop_index);
         record.floor =
             DurableFloor { ordinal: open_segment.header.ordinal, offset: open_segment.end() };
         record.clean_shutdown = false;

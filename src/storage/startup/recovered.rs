@@ -95,7 +95,7 @@ impl<D: Disk> RecoveredParts<D> {
             // Without the term of the commit, which release 0.10 didn't store, a leader that lacks
             // the entry proves no fork. The node must then remain able to follow it.
             entry: provenance.commit_term.map_or(LogId::ORIGIN, |_| provenance.committed),
-            index: provenance.committed.index.max(record.last_stop.commit_index),
+            index: record.last_stop.commit_index,
         };
         Ok(RecoveredStorage {
             identity: record.identity,

@@ -99,3 +99,21 @@ fn failed_sync_is_an_error() {
     disk.inject_fault(DiskFault::IoError(3));
     assert_eq!(writer.perform(&commit_work(4, true)).unwrap_err().class(), ErrorClass::Disk);
 }
+
+#[test]
+fn commit_index_beyond_the_log_outlasts_the_provenance() {
+    let disk = node_with_commands(9, 10).0.after_process_exit();
+    sync_commits(&disk, 50..51, 100);
+    let disk = disk.after_process_exit();
+    // A node replaces a commit that its log lacks, in every copy.
+    let mut writer = start(&disk).unwrap().writer;
+    let mut lineage_writer = writer.lineage_writer();
+    for _ in 0..2 {
+        lineage_writer.perform(&commit_work(3, true)).unwrap();
+    }
+    let update = MetadataUpdate::Provenance(Provenance::default());
+    writer.perform(LogWork::SaveMetadata(update)).unwrap();
+    drop((writer, lineage_writer));
+    let stored = start(&disk.after_process_exit()).unwrap().stored_commit;
+    assert_eq!(stored.index, Index(50));
+}

@@ -156,15 +156,26 @@ fn machine_panic_stops_node_and_names_the_entry() {
 fn state_hash_detects_nondeterministic_machine() {
     let (mut cluster, leader) = notes_cluster(ClusterSpec::default());
     call(&mut cluster, leader, add_note(b"random"));
-    cluster.run_until("a state hash mismatch", |cluster| {
-        cluster
-            .node(leader)
-            .driver
-            .status()
-            .reasons
-            .iter()
-            .any(|reason| reason.code == "state_disputed")
-    });
+    let is_disputed = |cluster: &mut Cluster| {
+        let reasons = cluster.node(leader).driver.status().reasons;
+        reasons.iter().any(|reason| reason.code == "state_disputed")
+    };
+    cluster.run_until("a state hash mismatch", is_disputed);
+
+    // Each node replays the checkpoint alone, and no later one follows.
+    cluster.converge();
+    for node in 1..=3 {
+        cluster.isolate(node);
+        cluster.stop(node, Duration::from_secs(1));
+        cluster.run_until("the node stops", |cluster| cluster.stopped_nodes.contains(&node));
+        cluster.kill(node);
+        cluster.start(node);
+        cluster.isolate(node);
+        cluster.run_ms(50);
+    }
+    assert!(!is_disputed(&mut cluster));
+    cluster.heal();
+    cluster.run_until("the mismatch is found again", is_disputed);
 }
 
 #[test]

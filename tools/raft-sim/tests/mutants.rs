@@ -36,7 +36,7 @@ const CATEGORIES: &[(char, u32)] = &[
     ('A', 5),
     ('O', 3),
     ('F', 5),
-    ('R', 10),
+    ('R', 12),
 ];
 
 /// The directories with the production code that the simulator runs.

@@ -62,7 +62,8 @@ pub enum RequestError {
     PermissionsChanging,
     #[error(
         "the node's users and roles don't permit this, and only a leader can tell whether a later \
-         change of them is committed; nothing was done: start a majority of the nodes"
+         change of them is committed; nothing was done: try another node, or start a majority of \
+         the nodes"
     )]
     PermissionsNeedLeader,
     #[error("the user's rights have changed")]

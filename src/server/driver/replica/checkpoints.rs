@@ -56,6 +56,8 @@ pub(super) struct CheckpointTracker {
     last_read_at: Option<Time>,
     /// This node's latest report.
     latest_report: Option<CheckpointReport>,
+    /// Whether the node has been part of a working quorum since it started.
+    has_joined: bool,
     /// The last checkpoint at which the members had different states and none had a majority.
     last_disputed: Index,
 }
@@ -271,6 +273,19 @@ impl Replica {
         let CheckpointReport { index, hash } = report;
         consensus.broadcast(|out| encode_checkpoint_report(index, hash, out));
         self.compare_states(consensus, report.index);
+    }
+
+    /// Repeats the latest report when this node joins a working quorum, since it may have replayed
+    /// that checkpoint before any peer was connected. Until then, a different hash might be due to a
+    /// fork that is yet to be detected.
+    pub(crate) fn report_replayed_checkpoint(&mut self, consensus: &mut RaftHandle) {
+        if self.checkpoints.has_joined || !consensus.raft().has_committed_in_term() {
+            return;
+        }
+        self.checkpoints.has_joined = true;
+        if let Some(CheckpointReport { index, hash }) = self.checkpoints.latest_report {
+            consensus.broadcast(|out| encode_checkpoint_report(index, hash, out));
+        }
     }
 
     /// Handles the state hash that a member reported for a checkpoint.

@@ -13,9 +13,10 @@ use raft_consensus::Raft;
 use raft_model::{Index, Member};
 
 use super::CheckError;
+use crate::disk::{DiskMarker, SimulatedDisk};
+use crate::simulation::Simulation;
 use crate::simulation::host::process::CrashKind;
 use crate::simulation::report::recorder;
-use crate::simulation::{Fault, Simulation};
 
 /// The intervals that docs/guide/guarantees.md states: until a commit survives a crash of the
 /// process, and from then until it survives a power loss.
@@ -30,8 +31,11 @@ pub(crate) struct ReadFloor {
     pub(crate) served: Index,
     /// How far a process must apply its log without a leader. That is less after a full disk.
     stored: Index,
-    /// What remains of each after a power loss.
-    durable: (Index, Index),
+    /// What a crashed process has had time to write, and to sync. It counts from the next start.
+    written: Index,
+    synced: Index,
+    /// The disk's counts of failed reads and of all its failures, as of the last start.
+    disk_failures: (u64, u64),
 }
 
 /// What the running process knows, and how much of that it has had time to store.
@@ -73,16 +77,25 @@ impl Simulation {
             host.read_floor = ReadFloor { owner, ..ReadFloor::default() };
         }
         let Some(commit) = host.raft().map(Raft::commit_index) else { return Ok(()) };
-        let floor = &mut host.read_floor;
-        if commit < floor.stored {
+        let (floor, disk_failures) = (host.read_floor, count_failures(&host.disk));
+        // A node doesn't stop because it can't read or write the file with its commit index.
+        let after_crash = if disk_failures.0 > floor.disk_failures.0 {
+            Index::ZERO
+        } else if disk_failures.1 > floor.disk_failures.1 {
+            floor.synced
+        } else {
+            floor.synced.max(floor.written)
+        };
+        let stored = floor.stored.max(after_crash);
+        if commit < stored {
             return Err(format!(
-                "stale reads: it knew that {} is committed, but starts with {commit}",
-                floor.stored
+                "stale reads: it knew that {stored} is committed, but starts with {commit}"
             ));
         }
         // A process serves what it has found at once, so that must be durable by now.
-        (floor.served, floor.stored) = (floor.served.max(commit), commit);
-        floor.durable = (floor.served, floor.stored);
+        let served = floor.served.max(commit);
+        host.read_floor =
+            ReadFloor { owner, served, stored: commit, disk_failures, ..ReadFloor::default() };
         Ok(())
     }
 
@@ -97,27 +110,18 @@ impl Simulation {
         let (floor, known) = (&mut host.read_floor, host.process.commit_knowledge);
         floor.served = floor.served.max(known.applied);
         floor.stored = floor.stored.max(known.stored.min(known.applied));
-        floor.durable = (floor.served, floor.stored);
     }
 
-    /// Sets the floor to what must survive the end of a process.
+    /// Records what must survive the end of a process.
     pub(crate) fn update_read_floor(&mut self, host_id: usize, crash_kind: CrashKind) {
-        // A failed write or read of the unsynced copy is no reason for a node to stop.
-        let may_fail = self.scenario.has_fault(Fault::DiskErrors);
-        let may_lack_space = self.scenario.has_fault(Fault::FullDisks);
         let host = &mut self.hosts[host_id];
         let (floor, known) = (&mut host.read_floor, host.process.commit_knowledge);
-        if !may_fail {
-            let (served, stored) = floor.durable;
-            floor.durable = (served.max(known.synced.value), stored.max(known.synced.value));
-        }
+        floor.synced = floor.synced.max(known.synced.value);
+        floor.written = floor.written.max(known.written.value);
         // The simulated disk tears any write that a kill interrupts, even that of a single page.
-        let may_tear = host.process.lineage_report.is_some();
-        if crash_kind == CrashKind::PowerLoss || may_fail || may_lack_space || may_tear {
-            return floor.lose_power();
+        if crash_kind == CrashKind::PowerLoss || host.process.lineage_report.is_some() {
+            floor.lose_power();
         }
-        floor.served = floor.served.max(known.written.value);
-        floor.stored = floor.stored.max(known.written.value);
     }
 
     /// Checks the state that a node would serve now, and the age that it would state.
@@ -131,6 +135,9 @@ impl Simulation {
         let Some(driver) = host.driver() else { return Ok(()) };
         let applied = driver.state().applied().index;
         let Ok(bound) = driver.data_age(self.local_time(host_id)) else { return Ok(()) };
+        if applied == Index::ZERO {
+            return Err("stale reads: it would answer from an empty store".to_owned());
+        }
         if applied < host.read_floor.served {
             return Err(format!(
                 "stale reads: it would go back to the state at {applied}, from {}",
@@ -189,6 +196,23 @@ impl Simulation {
 
 impl ReadFloor {
     pub(crate) const fn lose_power(&mut self) {
-        (self.served, self.stored) = self.durable;
+        self.written = Index::ZERO;
     }
+}
+
+/// Returns how many reads have failed, and how many operations of any kind.
+fn count_failures(disk: &SimulatedDisk) -> (u64, u64) {
+    let counts = disk.markers().0;
+    let sum = |markers: &[DiskMarker]| markers.iter().filter_map(|kind| counts.get(kind)).sum();
+    // Opening a file counts as an operation on its name.
+    let reads = sum(&[DiskMarker::ReadFailed, DiskMarker::NameFailed]);
+    let writes: u64 = sum(&[
+        DiskMarker::WriteFailed,
+        DiskMarker::NoSpace,
+        DiskMarker::WritebackFailed,
+        DiskMarker::SyncKeptCache,
+        DiskMarker::SyncRevertedCache,
+        DiskMarker::BecameReadOnly,
+    ]);
+    (reads, reads + writes)
 }
