@@ -90,9 +90,18 @@ impl Simulation {
         true
     }
 
-    /// Wipes and restarts a host if it still has the directory of `member`.
+    /// Wipes and restarts a host if it still has the directory of `member`. After the faults, that
+    /// happens only if a cancelled change has removed `member`, and kept the lost one that it was to
+    /// replace.
     pub(crate) fn reprovision(&mut self, host_id: usize, member: Member) {
-        if self.phase != SimulationPhase::Faulty || self.ledgers.member(host_id) != Some(member) {
+        let configurations = &self.checker.configurations;
+        let is_needed = configurations.was_removed(member)
+            && configurations
+                .possibly_active()
+                .flat_map(Configuration::members)
+                .any(|info| info.id == member.id && self.is_stale_member(info));
+        let may_wipe = self.phase == SimulationPhase::Faulty || is_needed;
+        if !may_wipe || self.ledgers.member(host_id) != Some(member) {
             return;
         }
         self.kill_if_alive(host_id, CrashKind::ProcessKill);
