@@ -163,7 +163,7 @@ fn state_hash_detects_nondeterministic_machine() {
     cluster.run_until("a state hash mismatch", is_disputed);
 
     // Each node replays the checkpoint alone, and no later one follows.
-    cluster.converge();
+    cluster.run_ms(50);
     for node in 1..=3 {
         cluster.isolate(node);
         cluster.stop(node, Duration::from_secs(1));

@@ -83,6 +83,24 @@ fn node_that_could_not_store_what_it_served_waits_for_a_leader() {
 }
 
 #[test]
+fn entries_that_a_lost_truncation_has_revived_are_not_applied() {
+    let (mut cluster, node, _) = cluster_with_old_snapshot();
+    let applied = cluster.applied_index(node);
+    cluster.isolate(node);
+    cluster.send_put(node, "key", "uncommitted");
+    cluster.run_ms(10);
+    cluster.no_space_for_log.insert(node);
+    cluster.run_until("another leader", |cluster| cluster.leader().is_some_and(|id| id != node));
+    cluster.heal();
+    cluster.run_until("the entry is replaced", |cluster| cluster.applied_index(node) > applied);
+    restart_alone(&mut cluster, node);
+    cluster.run_ms(50);
+    assert!(cluster.nodes[&node].driver.raft().last_log_id().index > applied, "it is revived");
+    assert!(cluster.applied_index(node) <= applied);
+    assert_eq!(cluster.read(node, "key", Stale), "no_leader");
+}
+
+#[test]
 fn node_without_a_stored_commit_waits_for_a_leader() {
     let (mut cluster, _, node) = cluster_with_old_snapshot();
     (1..=3).for_each(|id| cluster.kill(id));
