@@ -60,7 +60,7 @@ pub use dispatcher::{DialRequest, Dispatcher, WriteLimit};
 pub use options::Options;
 pub use request::outcome::{
     Attempt, AttemptResult, ClientError, ReadResponse, RejectedError, RejectionReason,
-    UnknownOutcomeError, UnknownOutcomeReason, WriteResponse,
+    UNREACHABLE_LEADER_ADVICE, UnknownOutcomeError, UnknownOutcomeReason, WriteResponse,
 };
 pub use request::watch_call::WatchError;
 pub use routing::endpoint::{Endpoint, EndpointError};

@@ -17,6 +17,11 @@ use crate::connection::resolver::LOOKUP_FAILED;
 pub(crate) const UNEXPECTED_RESPONSE: DecodeError =
     DecodeError::Invalid { field: "answer", offset: 0, found: 0 };
 
+/// What to do about a leader that other nodes follow, but that this host can't reach.
+#[doc(hidden)]
+pub const UNREACHABLE_LEADER_ADVICE: &str = "if the link stays down, run `raft-ctl transfer-leader` \
+     on a host that reaches the leader, and choose a node that reaches everyone";
+
 /// The response to a write that was applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WriteResponse<T> {
@@ -198,8 +203,30 @@ pub struct RejectedError {
     pub tried: Vec<Attempt>,
 }
 
+impl RejectedError {
+    /// If a node has named a leader and connections have failed, describes these attempts.
+    fn describe_unreachable_leader(&self) -> Option<String> {
+        let redirect = self.tried.iter().rev().find_map(|attempt| {
+            Some(format!("{} says: {}", attempt.endpoint, attempt.result.redirect_text()?))
+        })?;
+        let failed = self.tried.iter().filter(|attempt| attempt.result.is_connect_failure());
+        let failures: Vec<String> =
+            failed.map(|attempt| format!("{}: {}", attempt.endpoint, attempt.result)).collect();
+        (!failures.is_empty()).then(|| format!("{redirect}; {}", failures.join("; ")))
+    }
+}
+
 impl fmt::Display for RejectedError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.reason == RejectionReason::NoLeader
+            && let Some(attempts) = self.describe_unreachable_leader()
+        {
+            return write!(
+                f,
+                "the leader can't be reached from here ({attempts}); nothing was changed; \
+                 {UNREACHABLE_LEADER_ADVICE}"
+            );
+        }
         match self.tried.iter().find(|attempt| attempt.result.is_lookup_failure()) {
             Some(Attempt { result, .. }) if self.reason == RejectionReason::CannotConnect => {
                 write!(f, "no node could be reached ({result}); nothing was changed")
@@ -364,6 +391,19 @@ impl AttemptResult {
     #[must_use]
     pub const fn is_lookup_failure(&self) -> bool {
         matches!(self, AttemptResult::Unreachable { kind: LOOKUP_FAILED, .. })
+    }
+
+    /// Whether the connection has failed or was rejected, so that nothing was sent.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_connect_failure(&self) -> bool {
+        matches!(self, AttemptResult::Unreachable { .. } | AttemptResult::Unwelcome(_))
+    }
+
+    /// The explanation of a node that has redirected the request to its leader.
+    pub(crate) fn redirect_text(&self) -> Option<&str> {
+        let AttemptResult::Refused { code, text } = self else { return None };
+        (*code == RejectionCode::NotLeader.name()).then_some(text)
     }
 }
 

@@ -416,10 +416,7 @@ impl RequestTracker {
     /// leader nevertheless: if it is too busy for a request, the request is tried at the other
     /// nodes, which reject it last.
     fn no_leader_reason(&mut self) -> RejectionReason {
-        let is_redirect = |attempt: &Attempt| {
-            matches!(attempt.result, AttemptResult::Refused { code, .. }
-                if code == RejectionCode::NotLeader.name())
-        };
+        let is_redirect = |attempt: &Attempt| attempt.result.redirect_text().is_some();
         let is_hint_current = self.attempts.iter().any(is_redirect);
         let Some(leader) = self.hinted_leader.take().filter(|_| is_hint_current) else {
             return RejectionReason::NoLeader;

@@ -530,6 +530,32 @@ fn overload_is_not_reported_after_the_leader_exits() {
 }
 
 #[test]
+fn error_names_the_leader_only_if_a_node_follows_one_that_is_unreachable() {
+    // Node 1 is unreachable, node 3 knows no leader, and node 2 rejects the write with `code`.
+    let error_message = |code| {
+        let mut write = start_call(write_request());
+        loop {
+            match &write.action {
+                CallAction::Connect { endpoint, .. } if endpoint.address.port == 1 => {
+                    write.inject(connection_refused())
+                }
+                CallAction::Connect { .. } => match (write.connect_and_send(), code) {
+                    (2, RejectionCode::NotLeader) => write.redirect(5, 1),
+                    _ => write.reject(RejectionCode::NoLeader),
+                },
+                CallAction::End(_) => return write.into_error().to_string(),
+                CallAction::Send { .. } | CallAction::Pause { .. } => _ = write.advance_time(),
+            }
+        }
+    };
+    let message = error_message(RejectionCode::NotLeader);
+    for part in ["127.0.0.1:2 says: ", "127.0.0.1:1: connection refused", "transfer-leader"] {
+        assert!(message.contains(part), "{message}");
+    }
+    assert_eq!(error_message(RejectionCode::NoLeader), "no leader was found; nothing was changed");
+}
+
+#[test]
 fn dial_cut_short_by_deadline_does_not_hide_connection_refused() {
     let too_little_time = Duration::from_millis(1);
     let enough_time = Duration::from_secs(2);

@@ -6,9 +6,10 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
+use raft_model::NodeId;
 use raft_test_cluster::harness::{
-    Cluster, ClusterSpec, FaultInjector, Process, ProcessOutput, TestVolume, WAIT_TIMEOUT,
-    assert_contains, make_leader, node_label, run, wait_for, wait_until,
+    Cluster, ClusterSpec, DropRule, FaultInjector, Process, ProcessOutput, TestVolume,
+    WAIT_TIMEOUT, assert_contains, make_leader, node_label, run, wait_for, wait_until,
 };
 use redis::{RedisResult, Value};
 use rustix::process::Signal;
@@ -17,6 +18,7 @@ use super::etcd::EtcdClient;
 use super::{
     Gate, cluster_with_gate, cluster_with_gate_flags, python_path, redis_query, repo_path,
 };
+use crate::membership::failover::ProxiedCluster;
 
 /// Flags that make a gate report a failure quickly.
 const SHORT_TIMEOUT_ARGS: [&str; 2] = ["--timeout", "1s"];
@@ -155,6 +157,48 @@ fn all_checks_fail_if_the_gate_reaches_only_followers() {
     let gate = Gate::start_with(&cluster, &SHORT_TIMEOUT_ARGS);
     assert_eq!(gate.get_page("/readyz").0, 503, "the gate has never reached the leader");
     gate.assert_reports_no_leader("reaches a follower, but not its leader");
+}
+
+#[test]
+fn gate_names_the_leader_that_neither_it_nor_its_node_reaches() {
+    let mut proxied = ProxiedCluster::start(ClusterSpec::STABLE_LEADER);
+    make_leader(&proxied.cluster, 1);
+    let follows_node_1 =
+        |id| proxied.cluster.status(id).is_some_and(|status| status.leader == NodeId::new(1));
+    wait_until("both followers to know the leader", || follows_node_1(2) && follows_node_1(3));
+    proxied.faults.set_drop_rule(Some(DropRule::Between(1, 3)));
+    proxied.refuse_new_connections(1);
+    let cluster = &mut proxied.cluster;
+    wait_until("node 3 to lose the leader", || {
+        cluster.status(3).is_some_and(|status| status.leader.is_none())
+    });
+    let mut gate = Gate::start_with(cluster, &SHORT_TIMEOUT_ARGS);
+    let (host, port) = cluster.address(1);
+    let leader = format!("not its leader, node 1 at {host}:{port}");
+    let explanation = [&leader, "`raft-ctl transfer-leader`", "a node that reaches everyone"];
+    gate.process.wait_for_outputs(&explanation);
+    gate.assert_reports_no_leader(&leader);
+    for page in ["/readyz", "/health"] {
+        assert_contains(&gate.get_page(page).1, &explanation);
+    }
+    for command in ["SET a b", "EVAL return 0", "SUBSCRIBE news"] {
+        let error = redis_query::<()>(&mut gate.connect(), command).expect_err(command);
+        assert_eq!(error.code(), Some("LOADING"), "{error}");
+        assert_contains(&error.to_string(), &explanation);
+    }
+    assert_contains(&cluster.try_ctl("put a b --timeout 2s").stderr, &explanation[1..]);
+
+    let mut etcd = EtcdClient::connect(&gate);
+    let response = etcd.call("kv/put", r#"{"key":"YQ=="}"#);
+    assert_contains(&response, &[r#""error":"etcdserver: no leader: "#, r#""code":14"#]);
+    assert_contains(&response, &explanation);
+    etcd.send_with_headers("Grpc-Metadata-hasleader: true\r\n", "kv/put", r#"{"key":"YQ=="}"#);
+    assert_contains(&etcd.read_response(), &[r#""error":"etcdserver: no leader""#]);
+    // The follower still serves linearizable reads.
+    etcd.call_until_field("revision", "kv/range", r#"{"key":"YQ=="}"#);
+
+    cluster.node(2).kill();
+    gate.process.wait_for_output("no leader that a majority follows");
 }
 
 #[test]

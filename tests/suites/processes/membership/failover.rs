@@ -71,6 +71,13 @@ impl ProxiedCluster {
         self.cluster.start_node_with(id, &flags);
     }
 
+    /// Closes a node's advertised port for good. Its established connections stay open.
+    pub(crate) fn refuse_new_connections(&mut self, id: u16) {
+        self.nodes.remove(&id);
+        let address = self.cluster.address(id);
+        wait_until("the proxy to close", || std::net::TcpStream::connect(address).is_err());
+    }
+
     /// Returns the status of the leader with the highest term.
     fn leader_status(&self) -> Option<StatusReply> {
         let statuses = self.cluster.ids().filter_map(|id| self.cluster.status(id));

@@ -13,7 +13,11 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use raft_client::{Client, ClientError, RejectionReason};
+use raft_client::{
+    Attempt, ClientAuth, ClientError, Endpoint, Options, RejectionReason,
+    UNREACHABLE_LEADER_ADVICE, survey_with,
+};
+use raft_model::NodeId;
 use raft_model::events::HealthCode;
 use raft_wire::{HealthReason, StatusReply};
 
@@ -36,8 +40,8 @@ pub(crate) enum HealthError {
     LookupFailed(String),
     #[error("the gate finds no leader that a majority follows")]
     NoLeader,
-    #[error("the gate reaches a follower, but not its leader at {0}")]
-    LeaderUnreachable(String),
+    #[error("{0}")]
+    LeaderUnreachable(UnreachableLeader),
     #[error("the leader's disk is full")]
     DiskFull,
     #[error("on the leader, {0}")]
@@ -50,6 +54,28 @@ pub(crate) enum HealthError {
     Other(String),
 }
 
+/// A leader that other nodes follow, but that the gate can't reach.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error(
+    "the gate reaches a follower, but not its leader, node {id} at {address}; {}",
+    UNREACHABLE_LEADER_ADVICE
+)]
+pub(crate) struct UnreachableLeader {
+    id: NodeId,
+    address: String,
+}
+
+impl UnreachableLeader {
+    /// Returns the newest leader that these nodes report, unless it is one of them.
+    fn from_statuses(statuses: &[StatusReply]) -> Option<UnreachableLeader> {
+        let followers = statuses.iter().filter(|status| status.leader.is_some());
+        let follower = followers.max_by_key(|status| status.term)?;
+        let id = follower.leader.filter(|id| statuses.iter().all(|node| node.node.id != *id))?;
+        let member = follower.configuration.members().iter().find(|member| member.id == id)?;
+        Some(UnreachableLeader { id, address: member.address.clone() })
+    }
+}
+
 impl HealthError {
     /// Whether the leader itself reported the error, in which case no other gate can write either.
     const fn affects_all_gates(&self) -> bool {
@@ -57,27 +83,33 @@ impl HealthError {
     }
 
     /// Finds out why a request to the leader has failed.
-    pub(super) fn diagnose(error: &ClientError, client: &mut Client) -> HealthError {
+    pub(super) fn diagnose(
+        error: &ClientError,
+        options: &Options,
+        auth: &ClientAuth,
+    ) -> HealthError {
+        use RejectionReason::{CannotConnect, NoLeader, TimedOut};
         let ClientError::Refused(rejection) = error else {
             return HealthError::NoResponse(error.to_string());
         };
+        if !matches!(rejection.reason, CannotConnect | NoLeader | TimedOut(_)) {
+            return HealthError::Other(error.to_string());
+        }
+        // One node's view isn't enough: the node on this host may have lost the same link.
+        let statuses = query_statuses(&rejection.tried, options, auth);
+        if let Some(leader) = UnreachableLeader::from_statuses(&statuses) {
+            return HealthError::LeaderUnreachable(leader);
+        }
         match rejection.reason {
-            RejectionReason::CannotConnect => {
+            CannotConnect if statuses.is_empty() => {
                 let mut results = rejection.tried.iter().map(|attempt| &attempt.result);
                 match results.find(|result| result.is_lookup_failure()) {
                     Some(result) => HealthError::LookupFailed(result.to_string()),
                     None => HealthError::NodesUnreachable,
                 }
             }
-            RejectionReason::TimedOut(_) => HealthError::NoResponse(error.to_string()),
-            RejectionReason::NoLeader => {
-                // If a node still reports a leader, the fault lies between the gate and that
-                // leader.
-                let status = client.with_time_limit(DIAGNOSIS_TIMEOUT, Client::status).ok();
-                let leader = status.and_then(|status| leader_address(&status));
-                leader.map_or(HealthError::NoLeader, HealthError::LeaderUnreachable)
-            }
-            _ => HealthError::Other(error.to_string()),
+            TimedOut(_) => HealthError::NoResponse(error.to_string()),
+            _ => HealthError::NoLeader,
         }
     }
 
@@ -97,11 +129,18 @@ impl HealthError {
     }
 }
 
-/// The address of the leader that this node follows.
-fn leader_address(status: &StatusReply) -> Option<String> {
-    let leader = status.leader.filter(|leader| *leader != status.node.id)?;
-    let member = status.configuration.members().iter().find(|member| member.id == leader)?;
-    Some(member.address.clone())
+/// The statuses of the nodes that respond. Skips those to which one of `attempts` couldn't connect,
+/// since waiting for them again would delay the next probe.
+fn query_statuses(attempts: &[Attempt], options: &Options, auth: &ClientAuth) -> Vec<StatusReply> {
+    let has_failed = |endpoint: &Endpoint| {
+        attempts.iter().any(|attempt| {
+            attempt.endpoint.address == endpoint.address && attempt.result.is_connect_failure()
+        })
+    };
+    let mut options = Options { timeout: DIAGNOSIS_TIMEOUT, ..options.clone() };
+    options.endpoints.retain(|endpoint| !has_failed(endpoint));
+    let responses = survey_with(&options, auth).into_iter();
+    responses.filter_map(|(_, response)| Some(*response.ok()?)).collect()
 }
 
 /// The result of the gate's periodic probes of the leader.
@@ -159,6 +198,17 @@ impl ClusterHealth {
             Err(LeaderUnreachable(_)) => is_write,
             _ => false,
         }
+    }
+
+    /// The error of the latest probe, even if the outage is too short to fail a check.
+    pub(crate) fn last_error(&self) -> Option<HealthError> {
+        self.lock_state().outage.as_ref().map(|outage| outage.error.clone())
+    }
+
+    /// The leader that the latest probe has learned of, but couldn't reach.
+    pub(crate) fn unreachable_leader(&self) -> Option<UnreachableLeader> {
+        let HealthError::LeaderUnreachable(leader) = self.last_error()? else { return None };
+        Some(leader)
     }
 
     /// Returns the error of the current outage once the time that `fails_at` picks for it has

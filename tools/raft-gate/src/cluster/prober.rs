@@ -15,6 +15,7 @@ use raft_wire::{Consistency, StatusReply};
 
 use super::anonymous_admin::AdminCheck;
 use super::data_loss::DataLossDetector;
+use super::health::UnreachableLeader;
 use super::{ClusterInfo, HealthError, UPGRADE_HINT, is_unsupported};
 use crate::audit;
 use crate::exit::ExitReason;
@@ -40,6 +41,7 @@ pub(crate) fn spawn_prober(
 struct Prober {
     cluster: Arc<ClusterInfo>,
     client: Client,
+    auth: ClientAuth,
     timeout: Duration,
     /// The cluster's name in raft.ini.
     expected_name: Option<String>,
@@ -50,9 +52,10 @@ struct Prober {
     admin_check: Option<AdminCheck>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(PartialEq, Eq, Debug)]
 enum Availability {
-    Unavailable,
+    /// An unreachable leader needs another remedy than a missing one, so a change of it is logged.
+    Unavailable(Option<UnreachableLeader>),
     /// The cluster lacks the feature level that the gate needs.
     Outdated,
     Available,
@@ -73,6 +76,7 @@ impl Prober {
             timeout: options.timeout,
             expected_name: options.cluster.clone(),
             client: Client::from_setup(options.with_auth(auth)),
+            auth: auth.clone(),
             last_logged: None,
             data_loss_detector: DataLossDetector::default(),
             admin_check: (!requires_login).then(AdminCheck::default),
@@ -100,7 +104,7 @@ impl Prober {
     fn probe(&mut self) -> Result<Box<StatusReply>, HealthError> {
         let status = self.confirm_leader().and_then(|()| self.client.status());
         let status = status
-            .map_err(|client_error| HealthError::diagnose(&client_error, &mut self.client))?;
+            .map_err(|error| HealthError::diagnose(&error, self.client.options(), &self.auth))?;
         self.cluster.update_quorum_size(&status.configuration);
         self.cluster.update_id_and_level(&status);
         if has_host_names(&status.configuration) {
@@ -143,11 +147,12 @@ impl Prober {
 
     fn handle_failure(&mut self, error: HealthError, deadline: Instant) {
         self.cluster.health.record_failure(error, deadline);
+        let availability = Availability::Unavailable(self.cluster.health.unreachable_leader());
         if let Err(error) = self.cluster.health.check_writable()
-            && self.last_logged != Some(Availability::Unavailable)
+            && self.last_logged.as_ref() != Some(&availability)
         {
             gate_event!(ClusterWaits; reason:% = error);
-            self.last_logged = Some(Availability::Unavailable);
+            self.last_logged = Some(availability);
         }
     }
 
@@ -158,11 +163,11 @@ impl Prober {
         let needed = self.cluster.required_level;
         let availability =
             if level < needed { Availability::Outdated } else { Availability::Available };
-        if self.last_logged == Some(availability) {
+        if self.last_logged.as_ref() == Some(&availability) {
             return;
         }
         self.last_logged = Some(availability);
-        if availability == Availability::Outdated {
+        if level < needed {
             gate_event!(ClusterOutdated; name, level, needed, detail = UPGRADE_HINT);
         } else {
             gate_event!(ClusterServes; name, level);

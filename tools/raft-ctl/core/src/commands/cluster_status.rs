@@ -83,8 +83,11 @@ impl UnreachableLeader<'_> {
                 output::format_duration(elapsed)
             )
         };
-        let hint = "give --endpoints an address of each node that works from here, or run raft-ctl \
-                    in the cluster's network; nothing was written";
+        let hint = format!(
+            "give --endpoints an address of each node that works from here, or run raft-ctl in the \
+             cluster's network; {}; nothing was written",
+            raft_client::UNREACHABLE_LEADER_ADVICE
+        );
         CliError::new(ErrorCode::NoLeader, self.message())
             .details(self.follower.heard_ago.map(format_last_contact))
             .hint(hint)

@@ -77,7 +77,7 @@ impl Gate {
     /// No leader has accepted the link. If the cluster just isn't ready, the clients keep waiting for the
     /// next attempt. Any other failure ends their waits and subscriptions.
     pub(crate) fn on_link_open_failed(&mut self, user: UserId, error: &ClientError) {
-        let reply = error_reply(error, user);
+        let reply = error_reply(error, user, self.env.health());
         if reply.error_code() == Some(ErrorCode::Loading) {
             return;
         }

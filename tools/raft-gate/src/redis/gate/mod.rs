@@ -63,7 +63,7 @@ use self::outbox::Outboxes;
 use self::registry::Registries;
 use self::sentinel::{Sentinel, fail_over_sentinel_clients};
 pub(crate) use self::types::{Batch, BatchKind, BatchWeight, WorkItem};
-use self::types::{ClientId, not_ready_reply};
+use self::types::{ClientId, behind_slow_calls_reply, timed_out_reply};
 pub(crate) use self::users::UserId;
 use crate::cluster::{ClusterHealth, ClusterInfo, RosterUpdate};
 
@@ -218,10 +218,12 @@ impl Gate {
                 .writes_delayed_at()
                 .is_some_and(|at| at + self.env.timeout() >= now.time);
             let is_slow = batch.weight() == BatchWeight::Slow && !lacked_leader;
-            self.fail_batch(
-                batch,
-                &if is_slow { types::behind_slow_calls_reply() } else { not_ready_reply() },
-            );
+            let reply = if is_slow {
+                behind_slow_calls_reply()
+            } else {
+                timed_out_reply(self.env.health())
+            };
+            self.fail_batch(batch, &reply);
         }
         while let Some(client) = self.clients.due_timer(now.time) {
             // This also removes the timer.

@@ -64,7 +64,7 @@ impl Gate {
                 self.resend_as_calls(batch);
             }
             (work, Err(error)) => {
-                let reply = error_reply(&error, work.user());
+                let reply = error_reply(&error, work.user(), self.env.health());
                 if let WorkItem::Batch(batch) = &work {
                     // Blocking commands such as `BLPOP` are usually retried after a rejection. But
                     // only an operator can free disk space, so in this case they get the error.

@@ -27,7 +27,7 @@ use super::clients::{Client, ClientState, Clients, ReplyMode};
 use super::environment::Environment;
 use super::outbox::Outboxes;
 use super::registry::Registries;
-use super::types::{Batch, BatchCommand, CallJob, ClientId, not_ready_reply};
+use super::types::{Batch, BatchCommand, CallJob, ClientId, timed_out_reply};
 use crate::redis::resp::RequestReader;
 
 /// The delay before the next attempt after the cluster has rejected one.
@@ -214,7 +214,7 @@ impl BlockingContext<'_> {
         self.clients.set_timer(id.slot, None);
         let Some(blocked) = &mut self.clients[id.slot].blocked else {
             // A client that isn't blocked has a timer only while it changes its subscriptions.
-            let error = not_ready_reply();
+            let error = timed_out_reply(self.env.health());
             return self.registries.abort_subscription_change(id, &error, self.clients, self.env);
         };
         if blocked.deadline.is_some_and(|deadline| deadline <= self.env.now()) {

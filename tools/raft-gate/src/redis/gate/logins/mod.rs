@@ -10,7 +10,7 @@ use raft_state::kv::{MAX_KEYS, TokenHash, UserQuery};
 use super::clients::{Client, ClientState, Clients, HelloOptions, PendingLogin};
 use super::environment::Environment;
 use super::local::{hello_role, parse_name};
-use super::types::{ClientId, Disposition, HandlerResult, LoginBatch, WorkItem, not_ready_reply};
+use super::types::{ClientId, Disposition, HandlerResult, LoginBatch, WorkItem, timed_out_reply};
 
 /// The version in the reply to `HELLO`. redis-py doesn't allow client-side caching with a lower
 /// one. `INFO` reports the lower `REDIS_VERSION`, which applications use to choose their commands.
@@ -82,7 +82,7 @@ impl Logins {
             && deadline <= env.now()
         {
             self.pending_logins.pop_front();
-            clients.finish_command(id, &not_ready_reply(), env);
+            clients.finish_command(id, &timed_out_reply(env.health()), env);
         }
     }
 

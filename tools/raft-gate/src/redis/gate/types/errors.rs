@@ -4,6 +4,7 @@ use raft_client::{ClientError, RejectionReason};
 use raft_commands::redis::{ErrorCode, MEMORY_FULL, NOT_PERMITTED, Reply, VOLUME_FULL};
 use raft_wire::{HelloRejection, RejectionCause};
 
+use crate::cluster::ClusterHealth;
 use crate::redis::gate::users::UserId;
 
 /// The reply to a client that must log in first, worded as in Redis.
@@ -56,13 +57,23 @@ pub(crate) fn not_ready_reply() -> Reply {
     Reply::Error("LOADING the cluster isn't ready; nothing was done, try again".into())
 }
 
+/// The reply to a command that has waited for the cluster until its timeout, and had no effect.
+pub(crate) fn timed_out_reply(health: &ClusterHealth) -> Reply {
+    unreachable_leader_reply(health).unwrap_or_else(not_ready_reply)
+}
+
+fn unreachable_leader_reply(health: &ClusterHealth) -> Option<Reply> {
+    let leader = health.unreachable_leader()?;
+    Some(ErrorCode::Loading.reply(format_args!("nothing was done: {leader}")))
+}
+
 /// The reply to a command whose timeout was used up by earlier commands.
 pub(crate) fn behind_slow_calls_reply() -> Reply {
     ErrorCode::Loading.reply("timed out behind slow scripts or commands; nothing was done")
 }
 
 /// The reply to a command that the cluster has rejected, or whose outcome is unknown.
-pub(crate) fn error_reply(error: &ClientError, user: UserId) -> Reply {
+pub(crate) fn error_reply(error: &ClientError, user: UserId, health: &ClusterHealth) -> Reply {
     match error.cause() {
         Some(RejectionCause::UnknownUser) => return Reply::Error(NOT_LOGGED_IN.into()),
         Some(RejectionCause::ForeignSession) => return Denial::ForeignSession.reply(),
@@ -84,7 +95,8 @@ pub(crate) fn error_reply(error: &ClientError, user: UserId) -> Reply {
                 Reply::Error(format!("NOAUTH {text}").into())
             }
             // Nothing was done, and a later attempt may succeed. `LOADING` makes Redis clients retry.
-            _ => Reply::Error(format!("LOADING {rejection}").into()),
+            _ => unreachable_leader_reply(health)
+                .unwrap_or_else(|| Reply::Error(format!("LOADING {rejection}").into())),
         },
         ClientError::Unknown(unknown) => Reply::Error(format!("UNKNOWN {unknown}").into()),
     }
