@@ -58,6 +58,7 @@ macro_rules! shared_messages {
                 4 revision: i64 [int64],
                 5 sort_order: i32 [enumeration = "SortOrder"],
                 6 sort_target: i32 [enumeration = "SortTarget"],
+                7 serializable: bool [bool],
                 8 keys_only: bool [bool],
                 9 count_only: bool [bool],
                 10 min_mod_revision: i64 [int64],

@@ -43,7 +43,7 @@ impl Gate {
         http_get((self.host, self.etcd_port), target)
     }
 
-    fn etcdctl(&self, line: &str) -> ProcessOutput {
+    pub(super) fn etcdctl(&self, line: &str) -> ProcessOutput {
         let mut command = Command::new("etcdctl");
         command.arg(format!("--endpoints={}:{}", self.host, self.etcd_port));
         run(command.args(line.split(' ')))

@@ -22,6 +22,7 @@ mod queues;
 mod real_etcd;
 mod scans;
 mod sentinel;
+mod serializable;
 mod stale_names;
 mod unattended;
 mod users;

@@ -8,8 +8,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use raft_client::{AsyncClient, ClientRequest};
+use raft_commands::etcd::Request;
 use raft_commands::etcd::error::{
-    AUTH_FAILED, AUTH_NOT_ENABLED, EtcdError, INVALID_AUTH_TOKEN, PERMISSION_DENIED, USER_EMPTY,
+    AUTH_FAILED, AUTH_NOT_ENABLED, EtcdError, INVALID_AUTH_TOKEN, NO_LEADER, PERMISSION_DENIED,
+    USER_EMPTY,
 };
 use raft_model::{AuditKind, Index};
 use raft_ops::daemon;
@@ -18,7 +20,7 @@ use raft_wire::{Consistency, ReplyBody};
 
 use super::api::{ApiState, CallContext, UserIdentity};
 use super::errors::{invalid_response_error, to_etcd_error};
-use super::messages::{AuthenticateRequest, AuthenticateResponse};
+use super::messages::{AuthenticateRequest, AuthenticateResponse, TxnRequest};
 use super::upstream::Upstream;
 use crate::audit;
 
@@ -61,13 +63,21 @@ impl CallContext {
 
     /// Returns the upstream that all calls of this user share, creating it if necessary.
     pub(super) async fn upstream(&self) -> Result<Arc<Upstream>, EtcdError> {
+        self.upstream_with(Consistency::Linearizable).await
+    }
+
+    /// Like [`CallContext::upstream`], but looks up a new token with this consistency.
+    pub(super) async fn upstream_with(
+        &self,
+        consistency: Consistency,
+    ) -> Result<Arc<Upstream>, EtcdError> {
         if self.api.requires_login && self.user == UserIdentity::Gate {
             return Err(USER_EMPTY);
         }
         match self.api.upstreams.find(&self.user)? {
             Some(upstream) => Ok(upstream),
             // Boxed, so that the common path doesn't carry this large future.
-            None => Box::pin(self.create_upstream()).await,
+            None => Box::pin(self.create_upstream(consistency)).await,
         }
     }
 
@@ -75,7 +85,7 @@ impl CallContext {
     ///
     /// A token is verified first. The nodes reject an unknown token only while permissions are
     /// enabled, and the number of upstreams is limited, so made-up tokens could evict real users.
-    async fn create_upstream(&self) -> Result<Arc<Upstream>, EtcdError> {
+    async fn create_upstream(&self, consistency: Consistency) -> Result<Arc<Upstream>, EtcdError> {
         let gate_upstream = &self.api.upstreams.gate_user;
         let (name, auth) = match &self.user {
             UserIdentity::Gate => return Ok(Arc::clone(gate_upstream)),
@@ -85,7 +95,8 @@ impl CallContext {
                     .clone()
                     .token(token.as_bytes())
                     .map_err(|_| INVALID_AUTH_TOKEN)?;
-                let name = self.look_up_token(token).await?.name.ok_or(INVALID_AUTH_TOKEN)?;
+                let owner = self.look_up_token(token, consistency).await?;
+                let name = owner.name.ok_or(INVALID_AUTH_TOKEN)?;
                 // The process now holds a valid token in memory, so core dumps must be disabled.
                 daemon::disable_core_dumps();
                 (name, auth)
@@ -99,21 +110,33 @@ impl CallContext {
         self.api.upstreams.add(&self.user, name, auth)
     }
 
-    async fn look_up_token(&self, token: &str) -> Result<TokenOwner, EtcdError> {
-        let (_, users) = self.query_users(vec![TokenHash::from_token(token.as_bytes())]).await?;
+    async fn look_up_token(
+        &self,
+        token: &str,
+        consistency: Consistency,
+    ) -> Result<TokenOwner, EtcdError> {
+        let tokens = vec![TokenHash::from_token(token.as_bytes())];
+        let (_, users) = self.query_users(tokens, consistency).await?;
         let name = users.owners.into_iter().next().flatten();
+        // The token may be newer than the node's state, and clients don't retry a failed login.
+        if name.is_none() && consistency == Consistency::Stale {
+            return Err(NO_LEADER);
+        }
         Ok(TokenOwner { name, is_auth_enabled: users.is_enabled })
     }
 
     /// Looks up the owners of these tokens as the gate's own user, and also returns the read index.
-    /// This is a linearizable read that needs no permission.
+    /// This read needs no permission.
     pub(super) async fn query_users(
         &self,
         tokens: Vec<TokenHash>,
+        consistency: Consistency,
     ) -> Result<(Index, UserQueryResponse), EtcdError> {
-        let request = ClientRequest::known_users(&UserQuery { tokens }, Consistency::Linearizable);
-        let reply =
-            self.api.upstreams.gate_user.client.execute(request).await.map_err(to_etcd_error)?;
+        let request = ClientRequest::known_users(&UserQuery { tokens }, consistency);
+        let upstream = &self.api.upstreams.gate_user;
+        let is_stale = consistency == Consistency::Stale;
+        let client = if is_stale { &upstream.stale_client } else { &upstream.client };
+        let reply = client.execute(request).await.map_err(to_etcd_error)?;
         let ReplyBody::Answer { read_index, answer: response, .. } = reply else {
             return Err(invalid_response_error());
         };
@@ -125,16 +148,25 @@ impl CallContext {
 
     /// Handles etcd's `Authenticate` call. A user's password is its token, so the gate only
     /// verifies that the token belongs to the named user, and returns it for use in later calls.
+    /// This works without a leader, because clients log in before a serializable read.
     pub(super) async fn authenticate(
         &self,
         request: AuthenticateRequest,
     ) -> Result<AuthenticateResponse, EtcdError> {
-        let AuthenticateRequest { name, password: token } = request;
-        let TokenOwner { name: owner, is_auth_enabled } = self.look_up_token(&token).await?;
+        self.read_serializable(|consistency| self.verify_login(&request, consistency)).await
+    }
+
+    async fn verify_login(
+        &self,
+        AuthenticateRequest { name, password: token }: &AuthenticateRequest,
+        consistency: Consistency,
+    ) -> Result<AuthenticateResponse, EtcdError> {
+        let TokenOwner { name: owner, is_auth_enabled } =
+            self.look_up_token(token, consistency).await?;
         if !is_auth_enabled && !self.api.requires_login {
             return Err(AUTH_NOT_ENABLED);
         }
-        if owner.as_ref() != Some(&name) {
+        if owner.as_ref() != Some(name) {
             audit::record_wrong_password(
                 name.as_bytes(),
                 &self.client_addr.to_string(),
@@ -143,6 +175,8 @@ impl CallContext {
             return Err(AUTH_FAILED);
         }
         let call = CallContext { user: UserIdentity::Token(token.as_str().into()), ..self.clone() };
-        Ok(AuthenticateResponse { header: call.current_header().await?, token })
+        let empty_read = Request { txn: Some(TxnRequest::default()), ..Request::default() };
+        let header = call.execute_read(&empty_read, consistency).await?.header;
+        Ok(AuthenticateResponse { header, token: token.clone() })
     }
 }

@@ -2,11 +2,13 @@
 //!
 //! Patroni (a PostgreSQL failover manager) rejects a gate that reports a lower term than any gate
 //! has reported before. So the term never comes from a cache: it is that of a write or a
-//! linearizable read made for this response, or it is omitted.
+//! linearizable read made for this response, or it is omitted. Only a stale read reports the term
+//! of its data, so that Patroni rejects data from before a term that it has seen.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use raft_wire::Consistency;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
@@ -83,8 +85,8 @@ impl CallContext {
 
     async fn fetch_term(&self) -> Option<u64> {
         // Unlike a read of keys, this linearizable read needs no permission.
-        let (read_index, _) = self.query_users(Vec::new()).await.ok()?;
-        let status = self.node_status(&self.api.upstreams.gate_user).await.ok()?;
+        let (read_index, _) = self.query_users(Vec::new(), Consistency::Linearizable).await.ok()?;
+        let status = self.node_status(&self.api.upstreams.gate_user.client).await.ok()?;
         // The status may come from a different node that is lagging. Also, a candidate's term may
         // never get a leader.
         (status.applied >= read_index && status.leader.is_some()).then_some(status.term.0)

@@ -2,9 +2,8 @@
 //! thread. A `CallContext` holds one call's user and, in `api`, the state that all calls share.
 //! Calls go through the user's upstream, whose session deduplicates writes by sequence number.
 
-use bytes::Bytes;
 use prost::Message;
-use raft_client::{ClientError, ClientRequest, SequenceGuard};
+use raft_client::{AsyncClient, ClientError, ClientRequest, SequenceGuard};
 use raft_commands::etcd::error::{EtcdError, TIMED_OUT};
 use raft_commands::etcd::{self, EtcdResponse, Request};
 use raft_state::kv::{Command, MAX_KEY_BYTES, Operation, SessionHeader};
@@ -17,17 +16,22 @@ use super::messages::{
     PutResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
 use super::retries::RequestSize;
+use super::serializable::is_serializable;
 use super::upstream::Upstream;
 
 impl CallContext {
     /// Executes a request on a node: as a read if it is read-only, and otherwise as an exactly-once
     /// write. The response has a complete header.
     pub(super) async fn execute(&self, request: Request) -> Result<EtcdResponse, EtcdError> {
-        let upstream = self.upstream().await?;
-        if request.is_read_only() {
-            let response = EtcdResponse::parse(self.execute_read(&upstream, &request).await?);
-            return self.finalize_response(response.ok_or_else(invalid_response_error)?).await;
+        if request.txn.as_ref().is_some_and(is_serializable) {
+            let read = |consistency| self.execute_read(&request, consistency);
+            // Boxed, so that the common path doesn't carry this large future.
+            return Box::pin(self.read_serializable(read)).await;
         }
+        if request.is_read_only() {
+            return self.execute_read(&request, Consistency::Linearizable).await;
+        }
+        let upstream = self.upstream().await?;
         // `resolve_write` won't be called for this write, so its sequence number needn't be kept.
         self.execute_write(&upstream, &request, &mut None, RequestSize::from_write(&request)).await
     }
@@ -61,12 +65,13 @@ impl CallContext {
         self.decode_write_reply(upstream.client.execute(noop).await).await
     }
 
-    /// Executes a read-only request, and returns the encoded response.
-    async fn execute_read(
+    /// Executes a read-only request.
+    pub(super) async fn execute_read(
         &self,
-        upstream: &Upstream,
         request: &Request,
-    ) -> Result<Bytes, EtcdError> {
+        consistency: Consistency,
+    ) -> Result<EtcdResponse, EtcdError> {
+        let upstream = self.upstream_with(consistency).await?;
         let returns_list =
             request.lists_leases || request.lease.as_ref().is_some_and(|query| query.keys);
         let is_bulk_read = returns_list || request.txn.as_ref().is_some_and(has_ranges);
@@ -76,14 +81,51 @@ impl CallContext {
             Some(_) => &upstream.lease_client,
             None => &upstream.client,
         };
-        let build_request = || ClientRequest::etcd_read(request, Consistency::Linearizable);
         // A node responds to pings while it works on a long read, so the client keeps waiting for
         // it.
-        let reply = self.send_with_retry(client, build_request, RequestSize::Small).await;
-        match reply.map_err(|error| self.map_error(error))? {
-            ReplyBody::Answer { answer: response, .. } => Ok(response),
-            _ => Err(invalid_response_error()),
+        let reply = self.send_read(&upstream, client, request, consistency, AsyncClient::execute);
+        let ReplyBody::Answer { answer: response, .. } = reply.await? else {
+            return Err(invalid_response_error());
+        };
+        let response = EtcdResponse::parse(response).ok_or_else(invalid_response_error)?;
+        self.finalize_read(response, consistency).await
+    }
+
+    /// Sends a read by calling `attempt`: with `client` if it is linearizable, and otherwise with
+    /// the upstream's client for stale reads.
+    pub(super) async fn send_read<'a, T, F: Future<Output = Result<T, ClientError>>>(
+        &self,
+        upstream: &'a Upstream,
+        client: &'a AsyncClient,
+        request: &Request,
+        consistency: Consistency,
+        attempt: impl Fn(&'a AsyncClient, ClientRequest) -> F,
+    ) -> Result<T, EtcdError> {
+        let build_request = || ClientRequest::etcd_read(request, consistency);
+        let reply = if consistency == Consistency::Stale {
+            let request = build_request().map_err(|error| self.map_error(error))?;
+            attempt(&upstream.stale_client, request).await
+        } else {
+            let attempt = |request| attempt(client, request);
+            self.run_with_retry(client, build_request, attempt, RequestSize::Small).await
+        };
+        reply.map_err(|error| self.map_error(error))
+    }
+
+    /// Like [`CallContext::finalize_response`], but a stale response keeps the term of its data.
+    pub(super) async fn finalize_read(
+        &self,
+        response: EtcdResponse,
+        consistency: Consistency,
+    ) -> Result<EtcdResponse, EtcdError> {
+        let data_term = response.header.as_ref().map(|header| header.raft_term);
+        let mut response = self.finalize_response(response).await?;
+        if let (Consistency::Stale, Some(header), Some(term)) =
+            (consistency, &mut response.header, data_term)
+        {
+            header.raft_term = term;
         }
+        Ok(response)
     }
 
     async fn decode_write_reply(
@@ -101,10 +143,7 @@ impl CallContext {
     }
 
     /// Completes the header of a response, or returns the error that the response carries.
-    pub(super) async fn finalize_response(
-        &self,
-        response: EtcdResponse,
-    ) -> Result<EtcdResponse, EtcdError> {
+    async fn finalize_response(&self, response: EtcdResponse) -> Result<EtcdResponse, EtcdError> {
         let mut response = response.into_result()?;
         let ResponseHeader { revision, raft_term, .. } =
             response.header.ok_or_else(invalid_response_error)?;
@@ -116,7 +155,7 @@ impl CallContext {
         // The header needs the cluster's id, which a gate that has just started may not know yet.
         // `node_status` records the id as a side effect.
         if self.api.cluster.id() == 0 {
-            let _ = Box::pin(self.node_status(&self.api.upstreams.gate_user)).await;
+            let _ = Box::pin(self.node_status(&self.api.upstreams.gate_user.client)).await;
         }
         self.header(revision, term)
     }

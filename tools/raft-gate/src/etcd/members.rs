@@ -17,7 +17,7 @@ mod local_node;
 
 use std::sync::Arc;
 
-use raft_client::ClientRequest;
+use raft_client::{AsyncClient, ClientRequest};
 use raft_commands::etcd::error::{Code, EtcdError, NO_LEADER};
 use raft_model::events::HealthCode;
 use raft_model::{MemberInfo, NodeId};
@@ -32,7 +32,6 @@ use super::messages::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, Empty, HeaderOnlyResponse,
     Member, MemberListResponse, StatusResponse,
 };
-use super::upstream::Upstream;
 use crate::cluster::HealthError;
 
 /// The health reason codes that mean that the cluster rejects further data.
@@ -196,7 +195,7 @@ impl CallContext {
     pub(super) async fn status(&self, _: Empty) -> Result<StatusResponse, EtcdError> {
         let header = self.current_header().await?;
         let upstream = self.upstream().await?;
-        let status = self.node_status(&upstream).await?;
+        let status = self.node_status(&upstream.client).await?;
         let nodes = status.configuration.members();
         let leader =
             status.leader.map(|id| self.api.members.leader_id(&self.gate_addrs, id, nodes));
@@ -284,13 +283,13 @@ impl CallContext {
         let read =
             ClientRequest::known_users(&UserQuery { tokens: Vec::new() }, Consistency::Lease);
         upstream.client.execute(read).await.map_err(to_etcd_error)?;
-        self.node_status(upstream).await
+        self.node_status(&upstream.client).await
     }
 
-    /// The status of the node that `upstream` (one user's cluster connections) is connected to.
-    /// Also records the cluster's id, if it is still unknown.
-    pub(super) async fn node_status(&self, upstream: &Upstream) -> Result<StatusReply, EtcdError> {
-        let reply = upstream.client.execute(ClientRequest::status()).await;
+    /// The status of the node that `client` is connected to. Also records the cluster's id, if it
+    /// is still unknown.
+    pub(super) async fn node_status(&self, client: &AsyncClient) -> Result<StatusReply, EtcdError> {
+        let reply = client.execute(ClientRequest::status()).await;
         let ReplyBody::Status(status) = reply.map_err(|error| self.map_error(error))? else {
             return Err(invalid_response_error());
         };

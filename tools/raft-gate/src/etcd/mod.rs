@@ -16,6 +16,7 @@ mod metrics;
 mod quota;
 mod range;
 mod retries;
+mod serializable;
 mod server;
 mod snapshot;
 mod upstream;

@@ -7,7 +7,7 @@
 use std::io;
 
 use bytes::Bytes;
-use raft_client::{ClientRequest, RemainingParts};
+use raft_client::{AsyncClient, RemainingParts};
 use raft_commands::etcd::error::EtcdError;
 use raft_commands::etcd::{EtcdResponse, RangeResponsePrefix, Request};
 use raft_wire::{Consistency, ReplyBody};
@@ -15,7 +15,6 @@ use raft_wire::{Consistency, ReplyBody};
 use super::api::CallContext;
 use super::errors::invalid_response_error;
 use super::messages::{HeaderOnlyResponse, RangeRequest, RequestOp};
-use super::retries::RequestSize;
 
 /// A range up to this size is buffered completely. A longer one takes over the shared connection,
 /// and the cost of opening a replacement is small compared with such a transfer.
@@ -37,19 +36,34 @@ pub(super) struct RangeRemainder {
 
 impl CallContext {
     pub(super) async fn range(&self, request: RangeRequest) -> Result<EncodedRange, EtcdError> {
-        let upstream = self.upstream().await?;
-        let (client, max_buffered_bytes) = if request.range_end.is_empty() {
+        let (is_serializable, is_single_key) = (request.serializable, request.range_end.is_empty());
+        let range = RequestOp { request_range: Some(request), ..RequestOp::default() };
+        let request = Request::from_operation(range);
+        let read = |consistency| self.read_range(&request, is_single_key, consistency);
+        if is_serializable {
+            // Boxed, so that the common path doesn't carry this large future.
+            return Box::pin(self.read_serializable(read)).await;
+        }
+        read(Consistency::Linearizable).await
+    }
+
+    async fn read_range(
+        &self,
+        request: &Request,
+        is_single_key: bool,
+        consistency: Consistency,
+    ) -> Result<EncodedRange, EtcdError> {
+        let upstream = self.upstream_with(consistency).await?;
+        let (client, max_buffered_bytes) = if is_single_key {
             // A single-key read shares the connection used for writes, and must not take it over.
             (&upstream.client, usize::MAX)
         } else {
             (&upstream.bulk_client, MAX_BUFFERED_BYTES)
         };
-        let range = RequestOp { request_range: Some(request), ..RequestOp::default() };
-        let request = Request::from_operation(range);
-        let build_request = || ClientRequest::etcd_read(&request, Consistency::Linearizable);
-        let attempt = |request| client.execute_streaming(request, max_buffered_bytes);
-        let reply = self.run_with_retry(client, build_request, attempt, RequestSize::Small).await;
-        let (reply, parts) = reply.map_err(|error| self.map_error(error))?;
+        let attempt =
+            |client, request| AsyncClient::execute_streaming(client, request, max_buffered_bytes);
+        let (reply, parts) =
+            self.send_read(&upstream, client, request, consistency, attempt).await?;
         let (ReplyBody::Answer { answer: response, .. } | ReplyBody::Part { answer: response, .. }) =
             reply
         else {
@@ -57,7 +71,7 @@ impl CallContext {
         };
         let (response, prefix) =
             EtcdResponse::parse_range(response).ok_or_else(invalid_response_error)?;
-        let header = self.finalize_response(response).await?.header;
+        let header = self.finalize_read(response, consistency).await?.header;
         let RangeResponsePrefix { bytes: received, remaining_bytes, .. } = prefix;
         let remainder = RangeRemainder { remaining_bytes, parts };
         Ok(EncodedRange { head: HeaderOnlyResponse { header }, received, remainder })

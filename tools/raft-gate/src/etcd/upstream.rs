@@ -77,6 +77,8 @@ pub(super) struct Upstream {
     pub(super) bulk_client: AsyncClient,
     /// Used for leases, whose renewals must not wait behind any writes.
     pub(super) lease_client: AsyncClient,
+    /// Used for stale reads, which must not wait behind requests that need a leader.
+    pub(super) stale_client: AsyncClient,
     /// The writers for small and for large writes.
     writers: [Writer; 2],
 }
@@ -202,8 +204,17 @@ impl Upstream {
     ) -> Arc<Upstream> {
         let connect = || AsyncClient::from_setup(options.clone().with_auth(&auth));
         let writers = sessions.map(|session| Writer { client: connect(), session });
-        let (client, bulk_client, lease_client) = (writers[0].client.clone(), connect(), connect());
-        Arc::new(Upstream { user_name, auth, client, bulk_client, lease_client, writers })
+        let client = writers[0].client.clone();
+        let [bulk_client, lease_client, stale_client] = [(); 3].map(|()| connect());
+        Arc::new(Upstream {
+            user_name,
+            auth,
+            client,
+            bulk_client,
+            lease_client,
+            stale_client,
+            writers,
+        })
     }
 
     /// The writer for a request of this size.

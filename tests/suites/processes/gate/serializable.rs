@@ -1,0 +1,107 @@
+//! Tests that etcd's serializable reads work without a majority, and are linearizable otherwise.
+//! In base64, `YQ==` is "a", `Yg==` is "b", `b2xk` is "old" and `bmV3` is "new".
+
+use raft_test_cluster::harness::{
+    Cluster, ClusterSpec, DropRule, assert_contains, binary_path, json_string_field, make_leader,
+    wait_for, wait_until,
+};
+
+use super::etcd::EtcdClient;
+use super::{Gate, users};
+use crate::membership::failover::ProxiedCluster;
+
+const SERIALIZABLE_GET: &str = r#"{"key":"YQ==","serializable":true}"#;
+const LINEARIZABLE_GET: &str = r#"{"key":"YQ=="}"#;
+const NO_LEADER: &str = r#""error":"etcdserver: no leader""#;
+
+/// Kills nodes 1 and 2 once node 3 has applied all writes, and waits until it has lost its leader.
+fn leave_only_node_3(cluster: &mut Cluster) {
+    let commit = cluster.wait_for_leader_status().commit;
+    wait_until("node 3 to catch up", || cluster.wait_for_status(3).applied >= commit);
+    [1, 2].into_iter().for_each(|id| cluster.node(id).kill());
+    wait_until("node 3 to lose the leader", || {
+        cluster.status(3).is_some_and(|status| status.leader.is_none())
+    });
+}
+
+/// A transaction with these operations, each of which is a type and a request.
+fn txn(success: &[(&str, &str)], failure: &[(&str, &str)]) -> String {
+    let [success, failure] = [success, failure].map(|branch| {
+        let format_operation = |(kind, request): &_| format!(r#"{{"request_{kind}":{request}}}"#);
+        Vec::from_iter(branch.iter().map(format_operation)).join(",")
+    });
+    let compare = r#"{"key":"YQ==","target":"VALUE","value":"b2xk"}"#;
+    format!(r#"{{"compare":[{compare}],"success":[{success}],"failure":[{failure}]}}"#)
+}
+
+#[test]
+fn only_serializable_reads_work_without_a_majority_and_only_then_are_stale() {
+    let mut proxied = ProxiedCluster::start(ClusterSpec::DEFAULT);
+    proxied.cluster.ctl("put a old");
+    let mut gate = Gate::start(&proxied.cluster);
+    let mut client = EtcdClient::connect(&gate);
+    leave_only_node_3(&mut proxied.cluster);
+    let mut read = |path, request: &str| client.call_until_field("value", path, request);
+    let serializable = ("range", SERIALIZABLE_GET);
+    for response in [
+        read("kv/range", SERIALIZABLE_GET),
+        read("kv/range", r#"{"key":"YQ==","range_end":"Yg==","serializable":true}"#),
+        read("kv/txn", &txn(&[serializable], &[serializable])),
+    ] {
+        assert_contains(&response, &[r#""value":"b2xk""#, "cluster_id", "raft_term"]);
+    }
+
+    gate.process.wait_for_output("no leader that a majority follows");
+    let nested = txn(&[serializable], &[]);
+    for (path, request) in [
+        ("kv/range", LINEARIZABLE_GET.to_owned()),
+        ("kv/txn", txn(&[serializable], &[("range", LINEARIZABLE_GET)])),
+        ("kv/txn", txn(&[serializable], &[("put", LINEARIZABLE_GET)])),
+        ("kv/txn", txn(&[("txn", &nested)], &[])),
+        ("kv/txn", txn(&[], &[])),
+    ] {
+        let response = client.call(path, &request);
+        assert!(response.contains(NO_LEADER), "{request}: {response}");
+    }
+    client.send_with_headers("Grpc-Metadata-hasleader: true\r\n", "kv/range", SERIALIZABLE_GET);
+    assert_contains(&client.read_response(), &[NO_LEADER]);
+
+    // The node that has served the stale reads stays behind.
+    proxied.faults.set_drop_rule(Some(DropRule::EntriesFor(3)));
+    [1, 2].into_iter().for_each(|id| proxied.start_node(id, &[]));
+    make_leader(&proxied.cluster, 1);
+    client.call_until_field("revision", "kv/put", r#"{"key":"YQ==","value":"bmV3"}"#);
+    let response = client.call_until_field("value", "kv/range", SERIALIZABLE_GET);
+    assert_eq!(json_string_field(&response, "value"), Some("bmV3"));
+}
+
+#[test]
+#[ignore = "needs etcdctl"]
+fn gate_that_starts_without_a_majority_serves_users_within_short_deadlines() {
+    let (mut cluster, _, [token, _]) = users::start_with_users(&binary_path("raft-gate"));
+    cluster.ctl("put bot/a mine");
+    cluster.ctl("put cat/a secret");
+    leave_only_node_3(&mut cluster);
+    // With this timeout, the gate waits for an election throughout the test.
+    let flags = ["--require-login", "--cert", "tls/user-gate.pem", "--timeout", "10m"];
+    let gate = Gate::start_with(&cluster, &flags);
+    // This token reaches the gate without a login.
+    let mut client = EtcdClient::connect(&gate);
+    let mut read_with_token = |token: &str| {
+        let request = r#"{"key":"Ym90L2E=","serializable":true}"#;
+        client.send_with_headers(&format!("Authorization: {token}\r\n"), "kv/range", request);
+        client.read_response()
+    };
+    wait_until("a read", || read_with_token(&token).contains(r#""value":"bWluZQ==""#));
+    assert_contains(&read_with_token(&format!("{token}0")), &[NO_LEADER]);
+
+    let get = |key: &str| {
+        let deadlines = "--dial-timeout=1s --command-timeout=2s";
+        gate.etcdctl(&format!("--user=bot:{token} {deadlines} get --consistency=s {key}"))
+    };
+    let output = wait_for("a read", || Some(get("bot/a")).filter(|output| output.code == 0));
+    assert_eq!(output.stdout, "bot/a\nmine\n");
+    wait_until("a denial", || get("cat/a").stderr.contains("permission denied"));
+    let anonymous = gate.etcdctl("get --consistency=s bot/a");
+    assert_contains(&anonymous.stderr, &["user name is empty"]);
+}
