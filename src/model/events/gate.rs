@@ -60,8 +60,9 @@ events! {
         ProtocolError "protocol_error" Debug [client, reason];
         /// The gate has disconnected a client that exceeded a limit.
         ClientExpelled "client_expelled" Warn [client, reason];
-        /// The gate has lost the leader, and disconnects Sentinel clients so that they move to
-        /// another gate.
+        /// The gate disconnects clients so that they
+        /// [notice its new role](../how-to/monitoring.md#gate-health): it has lost the leader, or the
+        /// leader is back.
         ClientsDismissed "clients_dismissed" Info [clients, reason];
         /// The Sentinel port is open.
         SentinelListens "sentinel_listens" Info [sentinel];

@@ -365,7 +365,7 @@ impl<I: Io> EventLoop<I> {
                 + self.stopping_since.map_or(CLIENT_CHECK_INTERVAL, |_| SHUTDOWN_CHECK_INTERVAL);
             self.has_pending_accepts = true;
             self.check_clients(now.time);
-            self.gate.fail_over_sentinel_clients();
+            self.gate.reconnect_outdated_clients();
             self.upstreams.close_idle(now.time);
         }
         is_check_due
@@ -385,7 +385,9 @@ impl<I: Io> EventLoop<I> {
         let is_stuck = |since| now.since(since) >= stuck_timeout;
         for slot in 0..self.sockets.len() {
             let Some(socket) = &self.sockets[slot] else { continue };
-            if socket.blocked_since.is_some_and(is_stuck) {
+            if socket.half_closed_at.is_some_and(is_stuck) {
+                self.close_client(slot, None);
+            } else if socket.blocked_since.is_some_and(is_stuck) {
                 self.evict_client(slot, "it doesn't read its replies");
             } else if socket.is_in_handshake() && is_stuck(socket.connected_at) {
                 self.evict_client(slot, "it doesn't finish the TLS handshake");
@@ -455,7 +457,13 @@ impl<I: Io> EventLoop<I> {
             let should_close =
                 client.is_closing || (self.stopping_since.is_some() && is_input_drained);
             if should_close && client.is_drained() && !has_output {
-                self.close_client(slot, None);
+                // This client may still be sending, so it closes the connection first.
+                if client.must_reconnect && !socket.is_read_closed && self.stopping_since.is_none()
+                {
+                    socket.half_close(now.time);
+                } else {
+                    self.close_client(slot, None);
+                }
                 continue;
             }
             let can_write = has_output && !is_output_held && socket.blocked_since.is_none();

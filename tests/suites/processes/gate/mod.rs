@@ -20,6 +20,7 @@ mod new_leader;
 mod pipelines;
 mod queues;
 mod real_etcd;
+mod replica_role;
 mod scans;
 mod sentinel;
 mod serializable;

@@ -235,7 +235,7 @@ impl ClusterHealth {
         ("writable", "Whether a client can write through the gate.", u64::from(is_writable))
     }
 
-    pub(super) fn record_success(&self) {
+    pub(crate) fn record_success(&self) {
         *self.lock_state() = ProbeState { has_reached_leader: true, outage: None };
     }
 
@@ -244,7 +244,7 @@ impl ClusterHealth {
     ///
     /// Commands wait for a leader until they time out. So health checks fail only after the deadline of the
     /// first failed probe, and an ordinary election never makes the gate look unhealthy.
-    pub(super) fn record_failure(&self, error: HealthError, deadline: Instant) {
+    pub(crate) fn record_failure(&self, error: HealthError, deadline: Instant) {
         let mut state = self.lock_state();
         let unhealthy_at = state.outage.as_ref().map_or(deadline, |outage| outage.unhealthy_at);
         let contact_lost_at =

@@ -31,6 +31,8 @@ pub(crate) struct RedisSocket<I: Io> {
     pub(crate) connected_at: Time,
     /// If some replies couldn't be written, the time since which the client has read none of them.
     pub(crate) blocked_since: Option<Time>,
+    /// When the gate ended its output with [`RedisSocket::half_close`].
+    pub(crate) half_closed_at: Option<Time>,
 }
 
 impl<I: Io> RedisSocket<I> {
@@ -45,6 +47,7 @@ impl<I: Io> RedisSocket<I> {
             is_scheduled: false,
             connected_at: now,
             blocked_since: None,
+            half_closed_at: None,
         }
     }
 
@@ -76,6 +79,10 @@ impl<I: Io> RedisSocket<I> {
     /// Writes replies, and returns the number of bytes written. Replies for a disconnected client
     /// are discarded, but its commands are still executed. Fails only during the TLS handshake.
     pub(crate) fn write(&mut self, output: &mut ByteQueue, now: Time) -> io::Result<usize> {
+        if self.half_closed_at.is_some() {
+            output.consume(output.len());
+            return Ok(0);
+        }
         if !self.is_write_closed {
             match self.try_write(output, now) {
                 Err(_) if !self.is_in_handshake() => self.is_write_closed = true,
@@ -147,12 +154,25 @@ impl<I: Io> RedisSocket<I> {
 
     /// Shuts down the write half. The caller must then drain whatever the client still sends.
     pub(crate) fn shutdown_write(mut self) -> I::ClientStream {
+        self.end_output();
+        self.stream
+    }
+
+    /// Ends the output, but keeps the socket. Closing it with unread input would reset the
+    /// connection, and drop the replies that the kernel hasn't delivered yet.
+    pub(crate) fn half_close(&mut self, now: Time) {
+        if self.half_closed_at.is_none() {
+            self.half_closed_at = Some(now);
+            self.end_output();
+        }
+    }
+
+    fn end_output(&mut self) {
         // If this fails, the connection is already closed.
         if let Some(session) = &mut self.tls {
             let _ = session.close(&mut self.stream);
         }
         let _ = I::shutdown(&self.stream, Shutdown::Write);
-        self.stream
     }
 }
 

@@ -35,7 +35,7 @@ impl Gate {
             Continuation::Watch(keys) => reply = clients[id.slot].finish_watch(keys, reply),
             Continuation::Info(sections) => {
                 env.record_cluster_memory(&reply);
-                reply = self.local().info_reply(&sections, Some(&reply));
+                reply = self.local().info_reply(id.slot, &sections, Some(&reply));
             }
             Continuation::AdminCheck(args) => {
                 reply = self.resume_after_admin_check(id.slot, &args, reply)

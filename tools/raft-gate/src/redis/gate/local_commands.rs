@@ -93,7 +93,7 @@ impl Gate {
         let reply = match name {
             "ping" => handle_ping(client, args, env)?,
             "role" if client.is_on_sentinel_port => sentinel_role(env),
-            "role" => role_reply(env),
+            "role" => role_reply(client, env),
             "sentinel" => sentinel.handle_sentinel_command(slot, args, clients, env)?,
             "echo" => Reply::Bulk(args.next()?),
             "time" => {
@@ -129,7 +129,7 @@ impl Gate {
             "wait" => handle_wait(client, args, env)?,
             "waitaof" => handle_waitaof(client, args, env)?,
             "script" => calls.handle_script_command(args)?,
-            "info" => self.local().info_reply(args.remaining(), None),
+            "info" => self.local().info_reply(slot, args.remaining(), None),
             "raft.metrics" => Reply::verbatim(render_metrics(clients, env)),
             _ => return Err(ArgError::Other("this command isn't implemented yet")),
         };

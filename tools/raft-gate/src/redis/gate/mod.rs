@@ -61,7 +61,7 @@ use self::local::{LocalContext, SlowLog};
 use self::logins::Logins;
 use self::outbox::Outboxes;
 use self::registry::Registries;
-use self::sentinel::{Sentinel, fail_over_sentinel_clients};
+use self::sentinel::{Sentinel, fail_over_sentinel_clients, reconnect_clients_of_replica};
 pub(crate) use self::types::{Batch, BatchKind, BatchWeight, WorkItem};
 use self::types::{ClientId, behind_slow_calls_reply, timed_out_reply};
 pub(crate) use self::users::UserId;
@@ -290,7 +290,9 @@ impl Gate {
         sentinel.on_roster_update(update, now, &mut context)
     }
 
-    pub(crate) fn fail_over_sentinel_clients(&mut self) {
-        fail_over_sentinel_clients(&mut self.blocking())
+    /// Disconnects the clients whose idea of the gate's role is outdated.
+    pub(crate) fn reconnect_outdated_clients(&mut self) {
+        fail_over_sentinel_clients(&mut self.blocking());
+        reconnect_clients_of_replica(&mut self.blocking());
     }
 }

@@ -72,6 +72,8 @@ pub(crate) struct Client {
     pub(in crate::redis::gate) awaited_refresh: Option<AwaitedRefresh>,
     /// Whether any of the client's commands has needed the cluster.
     pub(in crate::redis::gate) uses_cluster: bool,
+    /// Whether the role that the gate has last reported to the client is "replica".
+    pub(in crate::redis::gate) was_told_replica: bool,
     /// The user that the client acts as.
     pub(in crate::redis::gate) user: UserId,
     /// Whether `user` was an admin at the last admin check.

@@ -47,6 +47,8 @@ pub(crate) struct PipelineState {
     /// When [`PACKET_BYTES`] or more last arrived at once, in this or an earlier pipeline. More may
     /// follow such a read, whereas a shorter one is taken to be complete.
     last_full_packet_at: Option<Time>,
+    /// When a command that may write last arrived, in this or an earlier pipeline.
+    last_write_at: Option<Time>,
     /// `Some` while the rest of the pipeline is being rejected.
     rejection: Option<PipelineRejection>,
 }
@@ -80,6 +82,9 @@ impl PipelineState {
     pub(crate) const fn record_sent(&mut self, may_write: bool) {
         self.sent_command_count += 1;
         self.has_write |= may_write;
+        if may_write {
+            self.last_write_at = Some(self.last_input_at);
+        }
     }
 
     /// Whether at most one command went to the cluster.
@@ -145,10 +150,10 @@ impl Client {
         if is_idle && self.transaction.is_none() {
             let had_pipelined_write = pipeline.has_write && pipeline.sent_command_count > 1;
             let has_pipelined_writes = pipeline.has_pipelined_writes || had_pipelined_write;
-            let last_full_packet_at = pipeline.last_full_packet_at;
             *pipeline = PipelineState {
                 has_pipelined_writes,
-                last_full_packet_at,
+                last_full_packet_at: pipeline.last_full_packet_at,
+                last_write_at: pipeline.last_write_at,
                 ..PipelineState::default()
             };
         }
@@ -190,6 +195,13 @@ impl Clients {
             |arrived_at| now.since(arrived_at) < env.timeout() / SHUTDOWN_SILENCE_DIVISOR;
         let has_write = pipeline.has_write || pipeline.has_pipelined_writes;
         has_write && !is_closing && pipeline.last_full_packet_at.is_some_and(is_recent)
+    }
+
+    /// Like [`Clients::may_be_in_pipeline`], but false for a busy client that has stopped writing.
+    pub(crate) fn is_pipelining_writes(&self, slot: usize, env: &Environment) -> bool {
+        let last_write_at = self.connections[slot].pipeline.last_write_at;
+        last_write_at.is_some_and(|at| env.now().since(at) < env.timeout())
+            && self.may_be_in_pipeline(slot, env.now(), env)
     }
 
     /// Whether the client's whole pipeline has arrived: it is a single command, or the client has

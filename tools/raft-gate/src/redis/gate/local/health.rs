@@ -39,11 +39,25 @@ pub(super) fn info_error(client: &Client, env: &Environment) -> Option<Reply> {
     (client.name == EXPORTER_CLIENT_NAME).then(|| unwritable_reply(&cause))
 }
 
+/// The role in which the gate presents itself.
+enum Role {
+    Master,
+    Replica,
+}
+
+/// Returns the role for a reply to `client`, and records it, because clients cache it.
+fn report_role(client: &mut Client, env: &Environment) -> Role {
+    // A Sentinel has no role.
+    client.was_told_replica =
+        env.health().check_leader_contact().is_err() && !client.is_on_sentinel_port;
+    if client.was_told_replica { Role::Replica } else { Role::Master }
+}
+
 /// The "Replication" section of `INFO`.
-pub(super) fn replication_info(env: &Environment) -> String {
-    let role = match env.health().check_leader_contact() {
-        Ok(()) => "role:master\r\n",
-        Err(_) => "role:slave\r\nmaster_link_status:down\r\n",
+pub(super) fn replication_info(client: &mut Client, env: &Environment) -> String {
+    let role = match report_role(client, env) {
+        Role::Master => "role:master\r\n",
+        Role::Replica => "role:slave\r\nmaster_link_status:down\r\n",
     };
     let reason = match env.health().check_writable() {
         Ok(()) => String::new(),
@@ -53,12 +67,12 @@ pub(super) fn replication_info(env: &Environment) -> String {
 }
 
 /// The reply to `ROLE`.
-pub(crate) fn role_reply(env: &Environment) -> Reply {
-    Reply::Array(match env.health().check_leader_contact() {
+pub(crate) fn role_reply(client: &mut Client, env: &Environment) -> Reply {
+    Reply::Array(match report_role(client, env) {
         // The replication offset and the list of replicas.
-        Ok(()) => vec![Reply::bulk("master"), Reply::Integer(0), Reply::Array(Vec::new())],
+        Role::Master => vec![Reply::bulk("master"), Reply::Integer(0), Reply::Array(Vec::new())],
         // The master's host and port, the state of the link, and the offset.
-        Err(_) => vec![
+        Role::Replica => vec![
             Reply::bulk("slave"),
             Reply::bulk("?"),
             Reply::Integer(0),
@@ -69,8 +83,11 @@ pub(crate) fn role_reply(env: &Environment) -> Reply {
 }
 
 /// The role in the reply to `HELLO`.
-pub(crate) fn hello_role(env: &Environment) -> &'static str {
-    if env.health().check_leader_contact().is_ok() { "master" } else { "replica" }
+pub(crate) fn hello_role(client: &mut Client, env: &Environment) -> &'static str {
+    match report_role(client, env) {
+        Role::Master => "master",
+        Role::Replica => "replica",
+    }
 }
 
 /// The error that reports why writes are unavailable. Its code is `LOADING`, which makes clients

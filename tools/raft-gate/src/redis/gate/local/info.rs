@@ -37,7 +37,7 @@ impl LocalContext<'_> {
         // While the rest of a failed pipeline is being rejected, none of its commands are sent to
         // the cluster.
         if !needs_nodes || client.pipeline.rejection_reply().is_some() {
-            return self.info_reply(requested, None).into();
+            return self.info_reply(slot, requested, None).into();
         }
         let continuation = Continuation::Info(requested.into());
         let job = CallJob::new(client.database, vec![KEYSPACE_COMMAND.into()], continuation);
@@ -47,7 +47,14 @@ impl LocalContext<'_> {
     /// The reply to `INFO` for the `requested` sections. `keyspace_reply` is the reply to
     /// `RAFT.KEYSPACE`, if the nodes were queried. The constant lines are included because clients
     /// look for them.
-    pub(crate) fn info_reply(&self, requested: &[Bytes], keyspace_reply: Option<&Reply>) -> Reply {
+    pub(crate) fn info_reply(
+        &mut self,
+        slot: usize,
+        requested: &[Bytes],
+        keyspace_reply: Option<&Reply>,
+    ) -> Reply {
+        let replication = is_section_requested(requested, "Replication")
+            .then(|| replication_info(&mut self.clients[slot], self.env));
         let (dataset_bytes, keyspace_lines) = keyspace_reply.and_then(parse_keyspace_reply).unzip();
         let GateCounters { connections, commands, errors, input_bytes, output_bytes, .. } =
             self.clients.counters();
@@ -92,7 +99,7 @@ impl LocalContext<'_> {
                     + &self.registries.pubsub_info()
                     + &self.caches.tracking_stats_info(self.registries),
             ),
-            ("Replication", replication_info(self.env)),
+            ("Replication", replication.unwrap_or_default()),
             ("CPU", cpu_info()),
             ("Commandstats", self.clients.statistics().command_stats_info()),
             ("Errorstats", self.clients.statistics().error_stats_info()),

@@ -38,7 +38,6 @@ impl Logins {
         clients: &mut Clients,
         env: &Environment,
     ) -> HandlerResult {
-        let role = hello_role(env);
         let client = &mut clients[slot];
         let version_error = ArgError::Other("Protocol version is not an integer or out of range");
         let requested_version =
@@ -67,7 +66,7 @@ impl Logins {
                 self.start_login(slot, Some(&user), &token, Some(hello), clients, env)
             }
             None if client.needs_login => Ok(Reply::Error(HELLO_NEEDS_LOGIN.into()).into()),
-            None => Ok(client.apply_hello(hello, role).into()),
+            None => Ok(client.apply_hello(hello, env).into()),
         }
     }
 
@@ -158,7 +157,8 @@ impl Logins {
 
 impl Client {
     /// Applies the options of `HELLO`, and returns the reply, which describes the server.
-    fn apply_hello(&mut self, hello: HelloOptions, role: &'static str) -> Reply {
+    fn apply_hello(&mut self, hello: HelloOptions, env: &Environment) -> Reply {
+        let role = hello_role(self, env);
         self.version = hello.version;
         if let Some(name) = hello.name {
             self.name = name;
@@ -187,10 +187,9 @@ pub(crate) fn accept_login(
     clients: &mut Clients,
     env: &Environment,
 ) -> Reply {
-    let role = hello_role(env);
     let client = &mut clients[slot];
     client.needs_login = false;
-    hello.map_or(Reply::OK, |hello| client.apply_hello(hello, role))
+    hello.map_or(Reply::OK, |hello| client.apply_hello(hello, env))
 }
 
 /// The reply to `HELLO` without `AUTH` from a client that must log in, worded as in Redis.

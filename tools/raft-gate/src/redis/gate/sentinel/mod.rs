@@ -18,7 +18,7 @@ use raft_ops::config::Address;
 use raft_wire::{GateEndpoint, GateInfo};
 
 use self::confirmation::MasterConfirmation;
-pub(crate) use self::failover::fail_over_sentinel_clients;
+pub(crate) use self::failover::{fail_over_sentinel_clients, reconnect_clients_of_replica};
 pub(crate) use self::port::sentinel_role;
 use super::clients::Client;
 

@@ -10,6 +10,7 @@ mod order;
 mod overload;
 mod pipelines;
 mod probes;
+mod replica_role;
 mod scripts;
 mod tracking;
 mod transactions;
