@@ -255,6 +255,21 @@ tests:
               summary: "Running nodes of raft can't connect to each other."
               description: 'Restart no node now. "raft-ctl health" names the links.'
 
+  - name: both ends of a link report packet loss
+    interval: 1m
+    input_series:
+      - {series: 'raft_problem{job="raft", code="packet_loss", node="1"}', values: '1x20'}
+      - {series: 'raft_problem{job="raft", code="packet_loss", node="3"}', values: '1x20'}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: RaftProblem}
+      - eval_time: 10m
+        alertname: RaftPacketLoss
+        exp_alerts:
+          - exp_labels: {job: raft, severity: warning}
+            exp_annotations:
+              summary: 'Packets between the nodes of raft are being lost.'
+              description: '"raft-ctl health" names the host or the link, and may advise another leader.'
+
   - name: a cluster has used up its reserve, and a gate can't write
     interval: 1m
     input_series:

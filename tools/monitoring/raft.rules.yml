@@ -46,6 +46,14 @@ groups:
         annotations:
           summary: "Running nodes of {{ $labels.job }} can't connect to each other."
           description: 'Restart no node now. "raft-ctl health" names the links.'
+      - alert: RaftPacketLoss
+        # A node reports the other end of the link, which may not be at fault.
+        expr: max by (job) (raft_problem{code="packet_loss"})
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Packets between the nodes of {{ $labels.job }} are being lost.'
+          description: '"raft-ctl health" names the host or the link, and may advise another leader.'
       - alert: RaftGateCannotWrite
         expr: raft_gate_writable == 0
         for: 1m
@@ -54,7 +62,7 @@ groups:
           summary: 'Writes through the gate {{ $labels.instance }} fail.'
           description: 'Its page /readyz says why, and so does its answer to PING.'
       - alert: RaftProblem
-        expr: max by (job, code, node) (raft_problem{code!="no_leader", code!="archive_old", code!="entries_set_aside", code!~"out_of_sync|link_down|overloaded"})
+        expr: max by (job, code, node) (raft_problem{code!="no_leader", code!="archive_old", code!="entries_set_aside", code!~"out_of_sync|link_down|packet_loss|overloaded"})
         for: 5m
         labels: {severity: warning}
         annotations:

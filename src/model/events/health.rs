@@ -32,6 +32,8 @@ text_enum! {
         OutOfSync = "out_of_sync",
         /// Two running members have no connection to each other.
         LinkDown = "link_down",
+        /// A host, or the link between two members, [loses packets](../how-to/monitoring.md#bad-links).
+        PacketLoss = "packet_loss",
         /// A member rejects the node's handshake.
         Rejected = "rejected",
 

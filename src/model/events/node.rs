@@ -293,6 +293,13 @@ events! {
             repeated] recorded
             => "connection with {address} dropped: {reason}" if peer == "0"
             => "connection with node {peer} at {address} dropped: {reason}";
+        /// For `seconds`, `percent` of the packets to a peer
+        /// [have been lost](../how-to/monitoring.md#bad-links).
+        PacketLoss "packet_loss" Warn WIRE [peer, percent, seconds]
+            => "{percent} % of the packets to node {peer} were lost in the last {seconds}";
+        /// The node no longer measures packet loss to a peer.
+        PacketLossEnded "packet_loss_ended" Info WIRE [peer]
+            => "no more packet loss to node {peer} is measured";
         /// A client has disconnected.
         ClientGone "client_gone" Debug WIRE [address, reason];
         /// The node has ignored a peer's message.

@@ -72,6 +72,11 @@ impl PeerLinks {
         })
     }
 
+    pub(crate) fn connections(&self) -> impl Iterator<Item = (Member, ConnectionId)> {
+        let members = self.by_member.iter();
+        members.flat_map(|(member, links)| links.iter().map(|link| (*member, link.connection)))
+    }
+
     pub(crate) fn connections_to(&self, member: Member) -> impl Iterator<Item = ConnectionId> {
         self.by_member.get(&member).into_iter().flatten().map(|link| link.connection)
     }

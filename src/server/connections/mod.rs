@@ -8,4 +8,5 @@ pub(super) mod links;
 pub(super) mod send_queue;
 pub(super) mod sockets;
 pub(super) mod source;
+pub(super) mod tcp_info;
 pub(super) mod transport;

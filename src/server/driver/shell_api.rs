@@ -243,6 +243,15 @@ impl Driver {
         self.members.record_link_failure(&self.consensus, node, kind, reason);
     }
 
+    /// Replaces the percentages of lost packets, by peer, that the node reports.
+    pub(crate) fn record_packet_loss(&mut self, percentages: Vec<(NodeId, i64)>) {
+        self.members.record_packet_loss(percentages);
+    }
+
+    pub(crate) fn probe_links(&mut self) {
+        self.members.probe_links(&mut self.consensus);
+    }
+
     /// Gives [`RollbackProtection`](crate::identity::RollbackProtection) access to the core.
     pub(crate) fn raft_mut(&mut self) -> &mut Raft {
         self.consensus.raft_mut()

@@ -118,6 +118,14 @@ impl EventLogger {
         event!(self, Listening; address = address.to_string());
     }
 
+    pub(crate) fn log_packet_loss(&self, peer: NodeId, percent: i64, duration: Duration) {
+        event!(self, PacketLoss; peer = peer.number(), percent, seconds = duration.as_secs_f64());
+    }
+
+    pub(crate) fn log_packet_loss_ended(&self, peer: NodeId) {
+        event!(self, PacketLossEnded; peer = peer.number());
+    }
+
     /// Logs an event reported by the driver.
     pub(crate) fn log_node_event(&mut self, now: Time, node_event: &NodeEvent) {
         match node_event {

@@ -29,7 +29,7 @@ use super::fd_limit::clamp_max_connections;
 use super::signals::Signals;
 use super::threads::{ReportSender, WorkerThreads, resolve_address};
 use crate::connections::connection::{ConnectionId, DialTarget};
-use crate::connections::sockets;
+use crate::connections::{sockets, tcp_info};
 use crate::driver::{Driver, Job};
 use crate::exit::ExitReason;
 use crate::io_trait::{DiskWorkers, Io, Readiness, ThreadTime, WorkerReport};
@@ -246,6 +246,9 @@ impl EventLoop {
         }
         if let Some(used_bytes) = self.resources.memory_sampler.sample(self.server.now) {
             self.server.record_memory_usage(used_bytes);
+        }
+        if self.server.is_link_check_due() {
+            self.server.check_links(tcp_info::read_counters);
         }
         if let Some(reads) = self.resources.signals.waiting_local_reads() {
             self.server.schedule_local_reads(reads);

@@ -23,6 +23,7 @@ mod encryption;
 mod flush;
 mod handshakes;
 mod inbound;
+mod link_quality;
 mod monitoring;
 mod peer_identity;
 mod rejections;
@@ -47,6 +48,7 @@ use self::parts::clock_monitor::ClockMonitor;
 use self::parts::connection_table::{ConnectionTable, MAX_CLOSING_CONNECTIONS};
 use self::parts::join_policy::JoinPolicy;
 use self::parts::listener::{ListenerState, MAX_PENDING_HANDSHAKES};
+use self::parts::packet_loss::LossDetector;
 use self::parts::phase::{BootstrappingState, NodePhase};
 use self::parts::priority::LeaderPriority;
 pub use self::parts::settings::NodeSettings;
@@ -98,6 +100,7 @@ pub struct Server<I: Io> {
     dialer: Dialer,
     /// The established connections to each member.
     links: PeerLinks,
+    loss_detector: LossDetector,
     handshaker: Handshaker,
     tls: TlsState,
     /// When the node started shutting down.
@@ -155,6 +158,7 @@ impl<I: Io> Server<I> {
             listener: ListenerState::new(),
             dialer,
             links: PeerLinks::default(),
+            loss_detector: LossDetector::default(),
             handshaker,
             tls: TlsState::disabled(),
             stopping_since: None,

@@ -65,8 +65,12 @@ const BANNED_IN_CORE: &[&str] = &[
 ];
 
 /// The only files that may contain `unsafe`.
-const UNSAFE_FILES: [&str; 3] =
-    ["src/ops/allocator.rs", "src/commands/lua/shared_memory.rs", "src/storage/disk/mapping.rs"];
+const UNSAFE_FILES: [&str; 4] = [
+    "src/ops/allocator.rs",
+    "src/commands/lua/shared_memory.rs",
+    "src/server/connections/tcp_info.rs",
+    "src/storage/disk/mapping.rs",
+];
 
 struct SourceFile {
     path: String,

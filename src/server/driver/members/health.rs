@@ -1,5 +1,5 @@
-//! The health problems that a node reports about other members: missing connections and, on the
-//! leader, members that are out of sync.
+//! The health problems that a node reports about other members: missing connections, packet loss
+//! and, on the leader, members that are out of sync.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -41,6 +41,25 @@ impl MembershipManager {
         self.link_failures.retain(|id, _| members.iter().any(|member| member.id == *id));
     }
 
+    pub(crate) fn record_packet_loss(&mut self, percentages: Vec<(NodeId, i64)>) {
+        self.packet_loss = percentages;
+    }
+
+    /// Sends a small frame from a follower to the other voters. Followers exchange nothing else, so
+    /// packet loss between them would stay unnoticed until one of them leads. The frame is a leader
+    /// hint, which every release accepts at any time.
+    pub(crate) fn probe_links(&self, consensus: &mut RaftHandle) {
+        let (_, configuration) = consensus.raft().configuration();
+        if !configuration.is_voter(consensus.local_member()) {
+            return;
+        }
+        let peers = consensus.peers().connected().map(|(peer, _)| peer);
+        let voters: Vec<_> = peers.filter(|peer| configuration.is_voter(*peer)).collect();
+        for voter in voters {
+            self.announce_leader(consensus, Some(voter));
+        }
+    }
+
     /// The problems of the other members, most important first.
     pub(crate) fn peer_health_reasons(&self, consensus: &RaftHandle) -> Vec<HealthReason> {
         let status = consensus.raft().status();
@@ -56,7 +75,12 @@ impl MembershipManager {
         let is_needed = |info: &&MemberInfo| is_leader || status.is_voter && info.standing.votes();
         let needed_members = configuration.members().iter().filter(is_needed);
         let links = needed_members.filter_map(|info| self.link_reason(consensus, info));
-        out_of_sync.chain(links).collect()
+        let losses = self.packet_loss.iter().map(|(peer, percent)| {
+            let local_id = consensus.local_member().id;
+            let message = format!("{percent} % lost from node {local_id} to node {peer}");
+            HealthReason::new(HealthCode::PacketLoss, Some(*peer), message)
+        });
+        out_of_sync.chain(links).chain(losses).collect()
     }
 
     fn link_reason(&self, consensus: &RaftHandle, info: &MemberInfo) -> Option<HealthReason> {

@@ -14,7 +14,7 @@ mod preferred_leader;
 
 use std::collections::BTreeMap;
 
-use raft_model::{Member, Time};
+use raft_model::{Member, NodeId, Time};
 
 pub(crate) use self::auto_join::{JoinError, JoiningNode};
 use self::feature_level::FeatureLevels;
@@ -33,6 +33,8 @@ pub(crate) struct MembershipManager {
     levels: FeatureLevels,
     identity: IdentityProblems,
     link_failures: LinkFailures,
+    /// The percentage of lost packets to each peer whose link is lossy.
+    packet_loss: Vec<(NodeId, i64)>,
     /// The clients whose membership changes the core hasn't accepted or rejected yet.
     pending_changes: WaiterMap,
     /// When to next check whether the configuration must be updated for newly connected members.
@@ -49,6 +51,7 @@ impl MembershipManager {
             levels: FeatureLevels::new(consensus.bootstrap_entry()),
             identity: IdentityProblems::default(),
             link_failures: LinkFailures::new(),
+            packet_loss: Vec::new(),
             pending_changes: WaiterMap::default(),
             next_reconcile_at: None,
             last_auto_join_at: Time::ZERO,

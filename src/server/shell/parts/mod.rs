@@ -9,6 +9,7 @@ pub(super) mod connection_table;
 pub(super) mod join_policy;
 pub(super) mod listener;
 pub(super) mod observed_addresses;
+pub(super) mod packet_loss;
 pub(super) mod phase;
 pub(super) mod priority;
 pub(super) mod settings;
