@@ -1,4 +1,4 @@
-"""Runs three nodes on a network with a fault. It needs root.
+"""Runs a cluster on a network with a fault. It needs root.
 
     python3 tests/suites/processes/node/networks.py target/debug SCENARIO
 
@@ -6,6 +6,7 @@ Each node has a network namespace, and the clients and name servers share anothe
 other host, and leave no process behind.
 """
 
+import json
 import os
 import select
 import socket
@@ -19,7 +20,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 DEADLINE_SECONDS = 60
-NODES = (1, 2, 3)
+NODES = [1, 2, 3]
 PORT = 3111
 NAME_SERVER, DEAD_NAME_SERVER = "10.0.0.100", "10.0.0.101"
 
@@ -81,7 +82,8 @@ def create_hosts(*addresses: str) -> None:
 
 
 def write_config(host: str, extra: str = "", file: str = "raft.ini") -> None:
-    text = f"[Cluster]\nDataDirectory = {tempfile.mkdtemp(dir='.')}\nNodeCount = 3\n[Nodes]\n"
+    text = f"[Cluster]\nDataDirectory = {tempfile.mkdtemp(dir='.')}\n"
+    text += f"NodeCount = {len(NODES)}\n[Nodes]\n"
     text += "".join(f"Node{node} = N{node}\n" for node in NODES)
     for node in NODES:
         text += f"[Node.N{node}]\nHost = {host.format(node)}\nPort = {PORT}\n{extra}\n"
@@ -101,8 +103,9 @@ def start_nodes() -> None:
         start(f"node{node}", f"ip netns exec host{node} raft -n {node}")
 
 
-def ctl(arguments: str) -> subprocess.CompletedProcess[str]:
-    command = ["raft-ctl", *arguments.split()]
+def ctl(arguments: str, host: int | None = None) -> subprocess.CompletedProcess[str]:
+    prefix = f"ip netns exec host{host}" if host else ""
+    command = f"{prefix} raft-ctl {arguments}".split()
     return subprocess.run(command, capture_output=True, text=True, check=False)
 
 
@@ -205,7 +208,135 @@ def nat() -> None:
     assert not select.select(private, [], [], 0)[0], "a private address was dialed"
 
 
-SCENARIOS = {scenario.__name__: scenario for scenario in (slow_dns, dns_down, two_addresses, nat)}
+def start_with_leader_1() -> None:
+    """With this election timeout, no lost packet deposes the leader."""
+    create_hosts("10.0.0.{}")
+    write_config("10.0.0.{}")
+    config = Path("raft.ini").read_text()
+    Path("raft.ini").write_text(config.replace("[Nodes]", "ElectionTimeout = 2s\n[Nodes]"))
+    start_nodes()
+    wait_for_health({})
+    transfer_to(1)
+
+
+def transfer_to(node: int) -> None:
+    wait_until("the transfer", lambda: ctl(f"transfer-leader {node}").returncode == 0)
+
+
+def drop(source: int, target: int, share: float = 1) -> None:
+    """Drops packets on arrival, since TCP would learn of a drop at the sender."""
+    rule = f"-s 10.0.0.{source} -m statistic --mode random --probability {share} -j DROP"
+    sh(f"ip netns exec host{target} iptables -A INPUT {rule}")
+
+
+def repair_network() -> None:
+    for node in NODES:
+        sh(f"ip netns exec host{node} iptables -F")
+
+
+def wait_for_health(
+    expected: dict[str, str], transfer: int | None = None, host: int | None = None
+) -> None:
+    """Waits for one reason per code in `expected`, with that text, and for the advice to transfer.
+    No other reason may appear, except for those of a disk that other tests slow down."""
+
+    def is_expected() -> bool:
+        output = ctl("health --json", host).stdout
+        Path("health.log").write_text(output)
+        if not output.startswith('{"v":1,"healthy"'):
+            return False
+        reasons = [each for each in json.loads(output)["reasons"] if each["code"] != "slow_sync"]
+        advice = f"transfer-leader {transfer}" if transfer else "transfer-leader"
+        return (
+            sorted(reason["code"] for reason in reasons) == sorted(expected)
+            and all(expected[reason["code"]] in reason["message"] for reason in reasons)
+            and (advice in output) == bool(transfer)
+        )
+
+    wait_until(f"the health reasons {expected}, and a transfer to {transfer}", is_expected)
+
+
+def wait_for_explanation(*texts: str, host: int | None = None) -> None:
+    def is_expected() -> bool:
+        output = ctl("explain --json --since 1h", host).stdout
+        Path("explain.log").write_text(output)
+        return all(text in output for text in texts)
+
+    wait_until(f"an explanation with {texts}", is_expected)
+
+
+def lossy_host() -> None:
+    start_with_leader_1()
+    for peer in 2, 3:
+        drop(1, peer, 0.1)
+        drop(peer, 1, 0.1)
+    host = {"packet_loss": "the host of node 1 loses packets"}
+    wait_for_health(host, transfer=2)
+    wait_for_explanation("host of node 1 has been losing packets", "transfer-leader 2")
+    transfer_to(2)
+    wait_for_health(host)
+    repair_network()
+    wait_for_health({})
+    wait_for_explanation("host of node 1 lost packets")
+
+
+def five_nodes() -> None:
+    NODES.extend([4, 5])
+    start_with_leader_1()
+    drop(1, 3, 0.2)
+    wait_for_health({"packet_loss": "the link between nodes 1 and 3 loses packets"}, transfer=2)
+    # Only the followers' own traffic can show this.
+    drop(2, 4, 0.2)
+    wait_until("the advice to avoid node 2", lambda: "transfer-leader 5" in ctl("health").stdout)
+
+
+def cut_link() -> None:
+    start_with_leader_1()
+    drop(1, 3)
+    link = {"link_down": "node 3: node 1 has no connection to it"}
+    wait_for_health({**link, "out_of_sync": "node 3", "no_leader": "node 3"}, transfer=2)
+    wait_for_explanation("between nodes 1 and 3 have failed", "transfer-leader 2")
+    # On the hosts at its ends, raft-ctl can't use the link either.
+    for host in 1, 3:
+        wait_for_explanation("no connection to node 3", "transfer-leader 2", host=host)
+    wait_for_health({**link, "node_down": "node 3"}, transfer=2, host=1)
+    transfer_to(2)
+    wait_for_health(link)
+    repair_network()
+    wait_for_health({})
+    sh("ip link set port3 nomaster")
+    wait_until("node 1 to miss node 3", lambda: not has_connection(1, 3))
+    wait_until("node 2 to miss node 3", lambda: not has_connection(2, 3))
+    wait_for_health({"node_down": "node 3"})
+
+
+def has_connection(node: int, peer: int) -> bool:
+    command = f"ip netns exec host{node} ss -Htn state established dst 10.0.0.{peer}"
+    return bool(subprocess.check_output(command.split()))
+
+
+def saturated_links() -> None:
+    start_with_leader_1()
+    sh("ip -n host1 link set eth0 gso_max_segs 1")
+    for port in "port2", "port3":
+        sh(f"""tc qdisc add dev {port} root handle 1: tbf rate 10mbit burst 10k limit 30k
+            tc qdisc add dev {port} parent 1:1 pfifo limit 10""")
+    bench = ctl("bench put --clients 4 --value-size 4KiB --seconds 15")
+    assert bench.returncode == 0, bench.stderr
+    command = ["tc", "-s", "-j", "qdisc", "show", "dev", "port2"]
+    queue = json.loads(subprocess.check_output(command))[0]
+    assert queue["drops"] > queue["packets"] * 0.03, queue
+    events = ctl("events --json").stdout
+    assert "leader_ready" in events and "packet_loss" not in events, events
+
+
+SCENARIOS = {
+    scenario.__name__: scenario
+    for scenario in (
+        *(slow_dns, dns_down, two_addresses, nat),
+        *(lossy_host, five_nodes, cut_link, saturated_links),
+    )
+}
 
 
 def main() -> None:

@@ -1,4 +1,4 @@
-//! Runs the scenarios of `networks.py`: failing DNS, hosts with two addresses, and NAT.
+//! Runs the scenarios of `networks.py`: failing DNS, hosts with two addresses, NAT, and bad links.
 
 use std::path::Path;
 
@@ -34,4 +34,28 @@ fn nodes_connect_from_the_address_that_their_peers_admit() {
 #[ignore = "needs root and python3"]
 fn client_behind_nat_does_not_dial_private_addresses() {
     run_script("nat");
+}
+
+#[test]
+#[ignore = "needs root, python3 and iptables"]
+fn host_that_loses_packets_is_named_until_it_is_repaired() {
+    run_script("lossy_host");
+}
+
+#[test]
+#[ignore = "needs root, python3, iptables and --full"]
+fn transfer_advice_avoids_lossy_links_between_followers() {
+    run_script("five_nodes");
+}
+
+#[test]
+#[ignore = "needs root, python3 and iptables"]
+fn link_that_is_down_is_named_on_every_host() {
+    run_script("cut_link");
+}
+
+#[test]
+#[ignore = "needs root, python3 and --full"]
+fn saturated_links_are_not_reported_as_lossy() {
+    run_script("saturated_links");
 }

@@ -12,6 +12,7 @@ mod lock;
 mod log_level;
 mod members;
 mod metrics;
+mod network;
 mod permissions;
 mod ping;
 mod prefix;

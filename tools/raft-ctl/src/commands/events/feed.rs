@@ -120,6 +120,8 @@ impl EventFeed {
                 .filter_map(MissingEvents::unresponsive_node)
                 .collect(),
             saturated_leader: self.saturated_leader,
+            // The web UI shows it among the health issues.
+            transfer_advice: None,
         }
     }
 }

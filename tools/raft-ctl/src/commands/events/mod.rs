@@ -35,6 +35,7 @@ pub(crate) use self::event::test_event;
 pub(super) use self::feed::EventFeed;
 pub(super) use self::narrative::{NarrativeStep, latest_steps};
 use self::source::EventSource;
+use super::network::Network;
 
 /// How often running nodes are polled for new events.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -59,6 +60,8 @@ pub(crate) struct ClusterEvents {
     /// The nodes that don't respond, although their processes may still exist.
     pub(crate) unresponsive_nodes: HashSet<u16>,
     pub(crate) saturated_leader: Option<SaturatedLeader>,
+    /// The leadership transfer that would avoid a bad link, according to the nodes' status.
+    pub(crate) transfer_advice: Option<String>,
 }
 
 /// A leader that is at its connection limit. This comes from its status, since no event shows
@@ -166,6 +169,8 @@ pub(super) fn collect_available(
         events.iter().map(|event| event.node.number()).collect();
 
     let saturated_leader = cluster.as_ref().and_then(|(_, status)| SaturatedLeader::find(status));
+    let transfer_advice =
+        cluster.as_ref().and_then(|(_, status)| Network::observe(status).transfer_advice());
     let mut sources = Vec::new();
     if let Some((context, status)) = cluster {
         sources.extend(status.nodes.into_iter().map(|node| EventSource::from_node(node, context)));
@@ -186,7 +191,14 @@ pub(super) fn collect_available(
     let unresponsive_nodes =
         sources.iter().filter_map(|source| source.missing_events()?.unresponsive_node()).collect();
     Ok((
-        ClusterEvents { events, missing, running_nodes, unresponsive_nodes, saturated_leader },
+        ClusterEvents {
+            events,
+            missing,
+            running_nodes,
+            unresponsive_nodes,
+            saturated_leader,
+            transfer_advice,
+        },
         sources,
     ))
 }

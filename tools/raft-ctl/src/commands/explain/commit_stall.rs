@@ -17,13 +17,14 @@ use raft_model::events::LogEvent;
 use super::cause::{Cause, CauseCode};
 use super::condition::{NodeCondition, describe_conditions};
 use super::election::Election;
-use super::formatting::{format_millis, format_nodes, format_timestamp};
+use super::formatting::{format_millis, format_nodes, format_timestamp, join_with_and};
 use super::leader_change::{Leadership, find_leaderships};
 use super::node_fault::disk_full_span;
 use super::overload::Overload;
 use super::time_span::{ONGOING, TimeSpan};
-use super::timeline::{TimedEvent, Timeline};
+use super::timeline::{TimedEvent, Timeline, is_majority};
 use super::write_pause::WritePause;
+use crate::commands::network::{Link, LossSite};
 
 /// Shorter stalls are ignored, since times on different nodes can't be compared much more
 /// precisely.
@@ -92,7 +93,7 @@ pub(super) fn find_pauses(
         let mut stalls = stalls_during_tenure(timeline, leadership.leader, &voters, tenure);
         stalls.retain(|stall| stall.extent().end > since && !known_incidents.explains(stall));
         for series in merge_repeats(stalls) {
-            pauses.push(series.to_pause(leadership, &voters));
+            pauses.push(series.to_pause(timeline, leadership, &voters));
         }
     }
     pauses
@@ -339,9 +340,15 @@ impl CommitStall {
         has_same_cause && gap_millis <= MAX_GAP_MILLIS && !self.extent().is_ongoing()
     }
 
-    fn to_pause(&self, leadership: &Leadership, voters: &[u16]) -> WritePause {
+    fn to_pause(
+        &self,
+        timeline: &Timeline<'_>,
+        leadership: &Leadership,
+        voters: &[u16],
+    ) -> WritePause {
         let extent = self.extent();
-        let cause = self.cause().with_writes_stopped_at(extent.start);
+        let cause = self.loss_cause(timeline, leadership.leader, voters);
+        let cause = cause.unwrap_or_else(|| self.cause()).with_writes_stopped_at(extent.start);
         let time = format_timestamp(extent.start);
         let downtime_millis = if extent.is_ongoing() {
             None
@@ -380,6 +387,28 @@ impl CommitStall {
             sentences,
             span: extent,
         }
+    }
+
+    /// Blames packet loss for slow commits if every majority included a lossy link or a faulty node.
+    fn loss_cause(&self, timeline: &Timeline<'_>, leader: u16, voters: &[u16]) -> Option<Cause> {
+        let lossy = timeline.lossy_links(self.extent());
+        let is_healthy = |voter: &&u16| {
+            !lossy.contains(&Link::new(leader, **voter))
+                && self.conditions.iter().all(|(node, _)| node != *voter)
+        };
+        let has_majority = is_majority(voters.iter().filter(is_healthy).count(), voters.len());
+        let mut sites = timeline.loss_sites(self.extent(), &lossy);
+        let leader_links = lossy.iter().filter(|link| link.peer_of(leader).is_some());
+        sites.retain(|site| leader_links.clone().any(|link| site.explains(*link)));
+        if self.evidence != StallEvidence::SlowCommit || has_majority || sites.is_empty() {
+            return None;
+        }
+        let names = join_with_and(&sites.iter().map(ToString::to_string).collect::<Vec<_>>());
+        let message = format!("no majority stored them sooner, because {names} lost packets");
+        Some(match sites[..] {
+            [LossSite::Host(node)] => Cause::for_node(CauseCode::Network, node, message),
+            _ => Cause::for_cluster(CauseCode::Network, message),
+        })
     }
 
     fn cause(&self) -> Cause {

@@ -12,9 +12,9 @@
 //!   (`overload.rs`), the memory limit (`memory_limit.rs`) or the connection limit
 //!   (`connection_limit.rs`).
 //!
-//! Both use `node_fault.rs` for the faults of a single node, and `links.rs` for faults between two
-//! nodes. `identity.rs` determines whether a node still has the data of the member whose id it
-//! uses.
+//! Both use `node_fault.rs` for the faults of a single node, and `links.rs` and `packet_loss.rs`
+//! for faults between two nodes. `identity.rs` determines whether a node still has the data of the
+//! member whose id it uses.
 
 mod cause;
 mod clock_skew;
@@ -35,6 +35,7 @@ mod lost_contact;
 mod memory_limit;
 mod node_fault;
 mod overload;
+mod packet_loss;
 mod ranking;
 mod remarks;
 mod silence;

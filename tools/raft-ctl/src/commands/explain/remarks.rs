@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use raft_model::events::LogEvent;
 use raft_ops::metrics::quorum::LARGE_MESSAGES_ADVICE;
 
-use super::formatting::{format_millis, format_time_of_day};
+use super::formatting::{format_millis, format_time_of_day, to_sentence};
 use super::time_span::TimeSpan;
 use super::timeline::Timeline;
 
@@ -20,6 +20,8 @@ const LOSS_REPORT_MARGIN_MILLIS: i64 = 60_000;
 pub(super) fn collect_warnings(timeline: &Timeline<'_>, since: i64) -> Vec<String> {
     let nodes: Vec<u16> = timeline.nodes().collect();
     let mut warnings = timeline.describe_link_failures(&nodes, TimeSpan::ongoing_since(since));
+    warnings.extend(timeline.describe_packet_loss(TimeSpan::ongoing_since(since)));
+    warnings.extend(timeline.transfer_advice().map(to_sentence));
     for node in nodes {
         warnings.extend(stuck_disk_warning(timeline, node, since));
     }

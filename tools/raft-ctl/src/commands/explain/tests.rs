@@ -6,6 +6,7 @@
 
 mod evidence;
 mod overload;
+mod packet_loss;
 mod priority;
 
 use std::collections::{BTreeMap, HashSet};
@@ -54,7 +55,13 @@ impl ClusterEvents {
             missing.iter().filter_map(MissingEvents::unresponsive_node).collect();
         missing
             .retain(|missing| missing.node.is_none_or(|node| !nodes_with_events.contains(&node)));
-        ClusterEvents { events, missing, running_nodes, unresponsive_nodes, saturated_leader: None }
+        ClusterEvents {
+            events,
+            missing,
+            running_nodes,
+            unresponsive_nodes,
+            ..ClusterEvents::default()
+        }
     }
 
     fn incidents(&self, scope: IncidentScope) -> Vec<Incident> {

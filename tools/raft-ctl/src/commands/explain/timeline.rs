@@ -173,6 +173,10 @@ impl<'a> Timeline<'a> {
         Some(unix_millis(saturated.observed_at))
     }
 
+    pub(super) fn transfer_advice(&self) -> Option<&'a str> {
+        self.cluster_events.transfer_advice.as_deref()
+    }
+
     /// Whether the node currently doesn't respond, although its process may exist.
     pub(super) fn is_unresponsive(&self, node: u16) -> bool {
         self.cluster_events.unresponsive_nodes.contains(&node)

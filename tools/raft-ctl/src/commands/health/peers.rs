@@ -11,9 +11,10 @@ use raft_ops::metrics::quorum;
 use raft_wire::StatusReply;
 
 use super::HealthIssue;
+use crate::commands::network::{Link, LossSite, Network, is_down, reports};
 
-pub(super) const PEER_CODES: [HealthCode; 3] =
-    [HealthCode::Rejected, HealthCode::LinkDown, HealthCode::OutOfSync];
+pub(super) const PEER_CODES: [HealthCode; 4] =
+    [HealthCode::Rejected, HealthCode::LinkDown, HealthCode::PacketLoss, HealthCode::OutOfSync];
 
 /// If a follower has heard the leader this much more recently than the leader has heard the
 /// follower, messages get through in one direction only.
@@ -21,23 +22,43 @@ const ONE_WAY_MARGIN: Duration = Duration::from_secs(1);
 
 /// Returns the issues, causes before their effects.
 pub(super) fn peer_issues(cluster: &ClusterStatus) -> Vec<HealthIssue> {
+    let network = Network::observe(cluster);
+    let mut issues = connection_issues(cluster);
+    issues.extend(loss_issues(cluster, &network));
+    if let (Some(last), Some(advice)) = (issues.last_mut(), network.transfer_advice()) {
+        last.message += &format!(". {advice}");
+    }
+    // Loss at the leader delays all followers, none of which is at fault.
+    if !network.is_leader_lossy() {
+        issues.extend(sync_issues(cluster));
+    }
+    issues
+}
+
+fn node_issue(code: HealthCode, node: NodeId, message: &str) -> HealthIssue {
+    HealthIssue::new(code, Some(node.number()), format!("node {node}: {message}"))
+}
+
+fn connection_issues(cluster: &ClusterStatus) -> Vec<HealthIssue> {
     let mut issues = Vec::new();
-    let mut add_issue = |code, node: NodeId, message: &str| {
-        issues.push(HealthIssue::new(code, Some(node.number()), format!("node {node}: {message}")));
-    };
     let mut rejected_nodes = BTreeSet::new();
     for (_, node, message) in reports(cluster, HealthCode::Rejected) {
         if rejected_nodes.insert(node) {
-            add_issue(HealthCode::Rejected, node, message);
+            issues.push(node_issue(HealthCode::Rejected, node, message));
         }
     }
     let mut links = BTreeSet::new();
     for (reporter, node, message) in reports(cluster, HealthCode::LinkDown) {
         let is_explained = rejected_nodes.contains(&reporter) || rejected_nodes.contains(&node);
-        if !is_explained && links.insert((reporter.min(node), reporter.max(node))) {
-            add_issue(HealthCode::LinkDown, node, message);
+        if !is_explained && links.insert(Link::new(reporter.number(), node.number())) {
+            issues.push(node_issue(HealthCode::LinkDown, node, message));
         }
     }
+    issues
+}
+
+fn sync_issues(cluster: &ClusterStatus) -> Vec<HealthIssue> {
+    let mut issues = Vec::new();
     let Some(leader) = cluster.leader() else { return issues };
     for peer in leader.peers.iter().filter(|peer| !is_down(cluster, peer.member.id)) {
         let Some(problem) = quorum::sync_problem(leader, peer.member) else { continue };
@@ -54,30 +75,23 @@ pub(super) fn peer_issues(cluster: &ClusterStatus) -> Vec<HealthIssue> {
         } else {
             ""
         };
-        add_issue(HealthCode::OutOfSync, peer.member.id, &format!("{problem}{direction}"));
+        let message = format!("{problem}{direction}");
+        issues.push(node_issue(HealthCode::OutOfSync, peer.member.id, &message));
     }
     issues
 }
 
-/// The reporting member, the reported member and the message of each report with this code.
-fn reports(cluster: &ClusterStatus, code: HealthCode) -> Vec<(NodeId, NodeId, &str)> {
-    let mut reports = Vec::new();
-    for status in
-        cluster.live_statuses().filter(|status| cluster.may_be_member(Some(status.node.id)))
-    {
-        for reason in status.reasons.iter().filter(|reason| reason.has_code(code)) {
-            if let Some(node) = reason.node
-                && cluster.may_be_member(reason.node)
-                && !is_down(cluster, node)
-            {
-                reports.push((status.node.id, node, reason.message.as_str()));
-            }
-        }
-    }
-    reports
-}
-
-/// Whether the node was queried and counts as down, which is an issue of its own.
-fn is_down(cluster: &ClusterStatus, id: NodeId) -> bool {
-    cluster.nodes.iter().any(|node| node.id() == Some(id) && node.status().is_none())
+/// An issue for each host or link that loses packets, with the nodes' measurements.
+fn loss_issues(cluster: &ClusterStatus, network: &Network) -> Vec<HealthIssue> {
+    let reports = reports(cluster, HealthCode::PacketLoss);
+    let to_issue = |site: LossSite| {
+        let measurements: Vec<&str> = reports
+            .iter()
+            .filter(|(by, about, _)| site.explains(Link::new(by.number(), about.number())))
+            .map(|(_, _, message)| *message)
+            .collect();
+        let message = format!("{site} loses packets: {}", measurements.join(", "));
+        HealthIssue::new(HealthCode::PacketLoss, site.host(), message)
+    };
+    network.loss_sites().into_iter().map(to_issue).collect()
 }
