@@ -27,3 +27,5 @@ include!("../../data/versions/0.9-released/library.txt");
 include!("../../data/versions/0.10-released/library.txt");
 #[cfg(feature = "all")]
 include!("../../data/versions/0.11-released/library.txt");
+#[cfg(feature = "all")]
+include!("../../data/versions/0.12-released/library.txt");

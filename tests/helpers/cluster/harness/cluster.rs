@@ -245,6 +245,15 @@ impl Cluster {
         config_file
     }
 
+    /// Writes remote.ini, for a host without the nodes' data: its data directories are below
+    /// `workstation`.
+    pub fn write_remote_config(&self) {
+        let data = self.directory().join("data").display().to_string();
+        assert!(self.config().contains(&data), "raft.ini should name {data}");
+        let text = self.config().replace(&data, "workstation");
+        fs::write(self.directory().join("remote.ini"), text).expect("failed to write the file");
+    }
+
     /// Starts an additional process as node `id`. The cluster doesn't track it.
     pub fn spawn_node(&mut self, id: u16, flags: &[&str]) -> Process {
         self.spawn(isolated_command(&self.node_binary), id, DEFAULT_CONFIG_FILE, flags)

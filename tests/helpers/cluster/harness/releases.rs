@@ -26,16 +26,19 @@ pub enum Release {
     V0_10,
     /// The first release with several crates, and whose nodes recover from an old disk image.
     V0_11,
+    /// The first release with `Client::connect`, and with `raft-ctl log` over the network.
+    V0_12,
 }
 
 impl Release {
-    const ALL: [Release; 6] = [
+    const ALL: [Release; 7] = [
         Release::V0_1,
         Release::V0_4,
         Release::V0_8,
         Release::V0_9,
         Release::V0_10,
         Release::V0_11,
+        Release::V0_12,
     ];
     const NEWEST: Release = Release::ALL[Release::ALL.len() - 1];
 
@@ -47,6 +50,7 @@ impl Release {
             Release::V0_9 => "f7ab92365d1b7bc1246c5a8759dd253ef32c925d",
             Release::V0_10 => "e344826c3317dafdaf6a0ab1764988c2c1821f8b",
             Release::V0_11 => "eeab532506993e5fb9505e2c16edc0fc377ad022",
+            Release::V0_12 => "033ee8dbf708ab0ac25eb7fa6d7c2c91c4b24723",
         }
     }
 
@@ -58,6 +62,7 @@ impl Release {
             Release::V0_8 => 9,
             Release::V0_9 => 10,
             Release::V0_10 | Release::V0_11 => 11,
+            Release::V0_12 => 12,
         }
     }
 }

@@ -16,16 +16,8 @@ use serde_json::Value;
 
 use super::log_reading::{compact_log, parse_json_lines, put};
 
-/// Writes remote.ini, in which the data directories are below `workstation`.
-fn write_remote_config(cluster: &Cluster) {
-    let data = cluster.directory().join("data").display().to_string();
-    assert_contains(&cluster.config(), &[&data]);
-    let text = cluster.config().replace(&data, "workstation");
-    fs::write(cluster.directory().join("remote.ini"), text).expect("failed to write the file");
-}
-
 fn remote(cluster: &Cluster, line: &str) -> ProcessOutput {
-    write_remote_config(cluster);
+    cluster.write_remote_config();
     cluster.try_ctl(&format!("-c remote.ini {line}"))
 }
 
@@ -264,7 +256,7 @@ fn uncommitted_entries_are_read_compared_and_followed_without_a_leader() {
     make_leader(&cluster, 1);
     put(&cluster, "balance 100");
     cluster.wait_for_convergence();
-    write_remote_config(&cluster);
+    cluster.write_remote_config();
     let mut tail = cluster.start_ctl("-c remote.ini -n 1 log tail -f --key balance");
     tail.wait_for_output(r#""balance" = "100""#);
     cluster.node(2).kill();
@@ -317,7 +309,7 @@ fn replacement_before_the_followed_entries_is_noticed() {
     wait_until("the uncommitted entries", || {
         cluster.status(1).is_some_and(|status| status.durable.0 >= status.commit.0 + 30)
     });
-    write_remote_config(&cluster);
+    cluster.write_remote_config();
     let mut tail = cluster.start_ctl("-c remote.ini -n 1 log tail -f --lines 1");
     tail.wait_for_output("UNCOMMITTED?");
 
@@ -335,7 +327,7 @@ fn slow_reader_does_not_hold_back_compaction() {
     let value = "x".repeat(1 << 19);
     (0..12).for_each(|_| cluster.client().put_until_acked("filler", &value));
     let last = put(&cluster, "mark before");
-    write_remote_config(&cluster);
+    cluster.write_remote_config();
     let mut tail = cluster.start_ctl("-c remote.ini -n 1 log tail -f --key mark");
     tail.wait_for_output("before");
     tail.freeze();

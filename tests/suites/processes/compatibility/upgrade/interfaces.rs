@@ -241,6 +241,17 @@ const QUERIES_SINCE_0_11: &[&str] = &[
     "log tail data/1 --offsets",
 ];
 
+/// Queries and spellings added in version 0.12.
+const QUERIES_SINCE_0_12: &[&str] = &[
+    "log dump data/1 --term 1 --type bootstrap --type checkpoint",
+    "log show data/1 1,000",
+    "log diff 1 data/1",
+    "-c remote.ini -n 1 log dump",
+    "-c remote.ini -n 1 log show 1",
+    "-c remote.ini -n 1 log stat",
+    "-c remote.ini -n 1 log tail",
+];
+
 /// Writes both directions of a recorded connection to the files `sent` and `received`, for `log wire`.
 fn write_captures(cluster: &Cluster) {
     let recording = include_str!("../../../../data/versions/0.10-released/wire.txt");
@@ -307,6 +318,10 @@ fn raft_ctl_keeps_its_exit_codes_and_json_keys() {
         }
         if old_build.release >= Release::V0_11 {
             queries.extend(QUERIES_SINCE_0_11);
+        }
+        if old_build.release >= Release::V0_12 {
+            cluster.write_remote_config();
+            queries.extend(QUERIES_SINCE_0_12);
         }
         for command in setup_commands {
             run_old_ctl(old_build, &cluster, command).expect_code(0);
