@@ -177,7 +177,8 @@ impl Client {
         operation: Operation<'_>,
         extract: impl FnOnce(&Response<'_>) -> Option<T>,
     ) -> Result<WriteResponse<T>, ClientError> {
-        check_operation(&operation)?;
+        // The caller's sequence number is meant for this write alone.
+        check_operation(&operation).inspect_err(|_| self.sequencer.clear_next_seq())?;
         let dependency = SessionDependency::from_operation(&operation);
         self.write_sequenced(
             dependency,

@@ -1,16 +1,34 @@
 //! Checks the arguments of calls. A node rejects the same mistakes, but can only name the offset of
-//! a bad field.
+//! a bad field. Programs act on the code of a rejection, so each check gives the node's code.
 
 use std::time::Duration;
 
 use raft_state::kv::{
-    ExpiryPolicy, MAX_KEY_BYTES, MAX_KEYS, MAX_TIME_TO_LIVE, Operation, Query, Scan, Settings,
+    Command, ExpiryPolicy, MAX_KEY_BYTES, MAX_KEYS, MAX_TIME_TO_LIVE, Operation, Query, Scan,
+    Settings,
 };
+use raft_wire::{Consistency, RejectionCode};
 
-use crate::ClientError;
+use crate::{ClientError, ClientRequest};
 
 pub(crate) fn check_operation(operation: &Operation<'_>) -> Result<(), ClientError> {
-    check_key(operation.key())?;
+    check_operation_fields(operation).or_else(|error| {
+        // The limit of the whole request takes precedence.
+        ClientRequest::command(&Command::Change { session: None, operation: *operation })?;
+        Err(error)
+    })
+}
+
+pub(crate) fn check_query(query: &Query<'_>) -> Result<(), ClientError> {
+    check_query_fields(query).or_else(|error| {
+        // The limit of the whole request takes precedence.
+        ClientRequest::query(query, Consistency::Linearizable)?;
+        Err(error)
+    })
+}
+
+fn check_operation_fields(operation: &Operation<'_>) -> Result<(), ClientError> {
+    check_key(operation.key(), RejectionCode::TooLarge)?;
     let Some(ExpiryPolicy::TimeToLive(ttl)) = operation.expiry_policy() else { return Ok(()) };
     require(!ttl.is_zero() && ttl <= MAX_TIME_TO_LIVE, || {
         let days = MAX_TIME_TO_LIVE.as_secs() / (24 * 3600);
@@ -18,15 +36,15 @@ pub(crate) fn check_operation(operation: &Operation<'_>) -> Result<(), ClientErr
     })
 }
 
-pub(crate) fn check_query(query: &Query<'_>) -> Result<(), ClientError> {
+fn check_query_fields(query: &Query<'_>) -> Result<(), ClientError> {
     match query {
         Query::Get { keys } => {
             require((1..=MAX_KEYS as usize).contains(&keys.len()), || {
                 format!("a get takes 1 to {MAX_KEYS} keys, not {}", keys.len())
             })?;
-            keys.iter().try_for_each(|key| check_key(key))
+            keys.iter().try_for_each(|key| check_key(key, RejectionCode::BadRequest))
         }
-        Query::Lifetime { key } => check_key(key),
+        Query::Lifetime { key } => check_key(key, RejectionCode::BadRequest),
         Query::Scan(scan) => check_scan(scan),
         _ => Ok(()),
     }
@@ -48,10 +66,16 @@ pub(crate) fn check_session_ttl(ttl: Duration) -> Result<(), ClientError> {
     })
 }
 
-fn check_key(key: &[u8]) -> Result<(), ClientError> {
-    require((1..=MAX_KEY_BYTES as usize).contains(&key.len()), || {
-        format!("a key must have 1 to {MAX_KEY_BYTES} bytes, and this one has {}", key.len())
-    })
+/// A node's code for a key that is too long depends on whether the request is a write or a read.
+fn check_key(key: &[u8], code_if_too_long: RejectionCode) -> Result<(), ClientError> {
+    let code = match key.len() {
+        0 => RejectionCode::BadRequest,
+        len if len > MAX_KEY_BYTES as usize => code_if_too_long,
+        _ => return Ok(()),
+    };
+    let text =
+        format!("a key must have 1 to {MAX_KEY_BYTES} bytes, and this one has {}", key.len());
+    Err(ClientError::rejected_locally(code, text))
 }
 
 fn require(is_valid: bool, explain: impl FnOnce() -> String) -> Result<(), ClientError> {

@@ -115,13 +115,14 @@ impl ClientError {
         ClientError::Refused(Box::new(RejectedError { reason, tried: attempts }))
     }
 
-    /// Rejects a request locally, because no node would accept it.
-    pub(crate) fn invalid_request(mut text: String) -> ClientError {
+    /// Rejects a request without sending it, because every node would reject it with `code`.
+    pub(crate) fn rejected_locally(code: RejectionCode, mut text: String) -> ClientError {
         text.push_str("; nothing was sent");
-        ClientError::rejected(
-            RejectionReason::Node { code: RejectionCode::BadRequest, text },
-            Vec::new(),
-        )
+        ClientError::rejected(RejectionReason::Node { code, text }, Vec::new())
+    }
+
+    pub(crate) fn invalid_request(text: String) -> ClientError {
+        ClientError::rejected_locally(RejectionCode::BadRequest, text)
     }
 
     pub(crate) fn unknown(reason: UnknownOutcomeReason, attempts: Vec<Attempt>) -> ClientError {

@@ -79,6 +79,11 @@ impl Sequencer {
         Ok(())
     }
 
+    /// Undoes [`Sequencer::set_next_seq`].
+    pub(super) fn clear_next_seq(&mut self) {
+        self.next_override = None;
+    }
+
     /// Builds a request for a write operation, with the next sequence number.
     ///
     /// # Errors
