@@ -43,6 +43,19 @@ fn endpoint_of_the_profile_is_used_with_keys_from_the_environment() {
 }
 
 #[test]
+fn aws_profile_overrides_aws_default_profile() {
+    let cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
+    let mock = MockS3::start();
+    accept_only(&mock, "backup");
+    let keys = "aws_access_key_id = id\naws_secret_access_key = secret";
+    let text =
+        ["other", "backup"].map(|name| format!("[{name}]\n{keys}\naws_session_token = {name}\n"));
+    fs::write(cluster.directory().join("credentials"), text.concat()).unwrap();
+    let archive = archive_with_profile(&mock).with_env("AWS_DEFAULT_PROFILE", "other");
+    assert_contains(&archive.run(&cluster, "ls --json").stdout, &["not_archived"]);
+}
+
+#[test]
 fn failing_credential_process_is_reported_with_its_message() {
     let cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
     let mock = MockS3::start();

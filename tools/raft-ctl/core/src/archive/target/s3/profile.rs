@@ -1,4 +1,4 @@
-//! Reads one profile from the shared `credentials` and `config` files of AWS, by botocore's rules.
+//! Reads one profile from the shared `credentials` and `config` files of AWS, like the AWS CLI 2.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -62,7 +62,8 @@ impl Profile {
             let path = expand_home(named.as_deref().unwrap_or(default), get_env);
             SharedFile { path, is_named: named.is_some() }
         };
-        let name = get_env("AWS_DEFAULT_PROFILE").or_else(|| get_env("AWS_PROFILE"));
+        // This is the order of the AWS CLI 2 and the Go SDK. The botocore package has the opposite.
+        let name = get_env("AWS_PROFILE").or_else(|| get_env("AWS_DEFAULT_PROFILE"));
         Profile {
             is_named: name.is_some(),
             name: name.unwrap_or_else(|| DEFAULT_PROFILE.to_owned()),

@@ -218,7 +218,7 @@ mod tests {
     const AWS_URL: &str = "https://b.s3.r-1.amazonaws.com/";
 
     #[test]
-    fn endpoint_is_chosen_as_by_botocore() {
+    fn endpoint_is_chosen_as_by_the_aws_cli() {
         let config = "[default]\nendpoint_url = http://default\n\
             [profile both]\nendpoint_url = http://profile\nservices = s\n\
             [profile \"other service\"]\nendpoint_url: http://profile\nservices = sts\n\
@@ -235,7 +235,8 @@ mod tests {
             (&[profile("both")], "http://service/b/"),
             (&[profile("other service")], "http://profile/b/"),
             (&[profile("hosts")], "http://b.profile/"),
-            (&[profile("hosts"), ("AWS_DEFAULT_PROFILE", "both")], "http://service/b/"),
+            (&[profile("hosts"), ("AWS_DEFAULT_PROFILE", "both")], "http://b.profile/"),
+            (&[("AWS_DEFAULT_PROFILE", "both")], "http://service/b/"),
             (&[profile("both"), global], "http://global/b/"),
             (&[profile("missing"), global], "http://global/b/"),
             (&[global, ("AWS_ENDPOINT_URL_S3", "http://s3")], "http://s3/b/"),
@@ -248,6 +249,22 @@ mod tests {
             ),
         ] {
             assert_eq!(resolve_with_config(config, variables), expected, "{variables:?}");
+        }
+    }
+
+    #[test]
+    fn region_is_chosen_as_by_the_aws_cli() {
+        let mut profile = ProfileSettings::default();
+        profile.config.insert("region".to_owned(), "profile".to_owned());
+        for (variables, expected) in [
+            (&["AWS_DEFAULT_REGION", "AWS_REGION"][..], "aws-region"),
+            (&["AWS_DEFAULT_REGION"], "aws-default-region"),
+            (&[], "profile"),
+        ] {
+            let get_env = |name: &str| {
+                variables.contains(&name).then(|| name.to_lowercase().replace('_', "-"))
+            };
+            assert_eq!(resolve_bucket("b", &get_env, &profile).unwrap().region(), expected);
         }
     }
 
