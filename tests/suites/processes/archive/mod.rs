@@ -11,6 +11,7 @@ mod merging;
 mod operator_errors;
 mod point_in_time;
 mod repair;
+mod replaced_cluster;
 mod rollbacks;
 mod s3;
 mod service;

@@ -15,7 +15,7 @@ use raft_wire::{HelloRejection, LogPage, LogRequest, StatusRole};
 use super::followers::FollowerReader;
 use crate::archive::wall_time;
 use crate::codes::ErrorCode;
-use crate::commands::cluster_status::ClusterStatus;
+use crate::commands::cluster_status::{ClusterStatus, QueriedNode};
 use crate::context::Context;
 use crate::diagnose;
 use crate::error::CliError;
@@ -44,7 +44,7 @@ struct NodeConnection {
 impl LeaderClient {
     pub(super) fn find(context: &Context) -> Result<LeaderClient, CliError> {
         let cluster = ClusterStatus::query(context);
-        if let Some(error) = wrong_cluster_error(&cluster) {
+        if let Some(error) = replaced_cluster_error(&cluster) {
             return Err(diagnose::to_cli_error(error, context));
         }
         cluster.require_reachable()?;
@@ -139,18 +139,19 @@ fn cluster_hash_from_snapshot(first_chunk: &[u8]) -> Result<ClusterHash, CliErro
     Ok(ClusterHash::from_bootstrap_entry(&header.founding.batch().bytes()))
 }
 
-/// Returns one node's rejection if every node reports that it belongs to another cluster.
-fn wrong_cluster_error(cluster: &ClusterStatus) -> Option<&ClientError> {
-    let is_wrong_cluster = |error: &&ClientError| match error {
-        ClientError::Refused(rejection) => {
-            matches!(
-                rejection.reason,
-                RejectionReason::Door { code: HelloRejection::WRONG_CLUSTER, .. }
-            )
-        }
-        ClientError::Unknown(_) => false,
-    };
-    let rejections =
-        cluster.nodes.iter().map(|node| node.response.as_ref().err().filter(is_wrong_cluster));
-    rejections.collect::<Option<Vec<_>>>()?.pop()
+/// Returns one node's rejection if another cluster has replaced the archiver's: there is no leader,
+/// and more nodes belong to another cluster than to this one. Addresses without a node don't count,
+/// since a restored cluster may have fewer nodes.
+fn replaced_cluster_error(cluster: &ClusterStatus) -> Option<&ClientError> {
+    let own_count = cluster.live_statuses().filter(|status| status.cluster.is_some()).count();
+    let rejections: Vec<_> = cluster.nodes.iter().filter_map(wrong_cluster_error).collect();
+    (cluster.leader().is_none() && rejections.len() > own_count).then(|| rejections[0])
+}
+
+/// Returns the node's rejection if it belongs to another cluster than the archiver.
+pub(super) fn wrong_cluster_error(node: &QueriedNode) -> Option<&ClientError> {
+    let error = node.response.as_ref().err()?;
+    let ClientError::Refused(rejection) = error else { return None };
+    matches!(rejection.reason, RejectionReason::Door { code: HelloRejection::WRONG_CLUSTER, .. })
+        .then_some(error)
 }

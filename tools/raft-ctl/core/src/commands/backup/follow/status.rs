@@ -6,6 +6,7 @@ use std::time::Duration;
 use raft_client::{Client, ClientError, Endpoint};
 use raft_wire::{AdminRequest, ArchiveState, ArchiverStatus};
 
+use super::leader::wrong_cluster_error;
 use crate::commands::cluster_status::ClusterStatus;
 use crate::context::Context;
 
@@ -24,13 +25,20 @@ pub(super) fn send_status(
 }
 
 /// Returns the endpoints of the current members. A member that is down keeps its known address,
-/// since its advertised address may not be reachable from here.
+/// since its advertised address may not be reachable from here. An address that leads to another
+/// cluster is left out, so that a later outage doesn't look like a restore.
 pub(super) fn member_endpoints(
     cluster: &ClusterStatus,
     known_endpoints: &[Endpoint],
 ) -> Vec<Endpoint> {
     let mut endpoints = known_endpoints.to_vec();
     for node in &cluster.nodes {
+        if wrong_cluster_error(node).is_some() {
+            for endpoint in endpoints.extract_if(.., |endpoint| *endpoint == node.endpoint) {
+                log::warn!("{endpoint} belongs to another cluster; continuing without it");
+            }
+            continue;
+        }
         let is_new = known_endpoints.iter().all(|endpoint| endpoint.node != node.id());
         if (is_new || node.status().is_some()) && !known_endpoints.contains(&node.endpoint) {
             endpoints.push(node.endpoint.clone());
