@@ -190,10 +190,8 @@ fn gate_names_the_leader_that_neither_it_nor_its_node_reaches() {
 
     let mut etcd = EtcdClient::connect(&gate);
     let response = etcd.call("kv/put", r#"{"key":"YQ=="}"#);
-    assert_contains(&response, &[r#""error":"etcdserver: no leader: "#, r#""code":14"#]);
-    assert_contains(&response, &explanation);
-    etcd.send_with_headers("Grpc-Metadata-hasleader: true\r\n", "kv/put", r#"{"key":"YQ=="}"#);
-    assert_contains(&etcd.read_response(), &[r#""error":"etcdserver: no leader""#]);
+    // etcd's clients compare the whole text.
+    assert_contains(&response, &[r#""error":"etcdserver: no leader""#, r#""code":14"#]);
     // The follower still serves linearizable reads.
     etcd.call_until_field("revision", "kv/range", r#"{"key":"YQ=="}"#);
 

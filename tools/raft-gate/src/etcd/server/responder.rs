@@ -17,7 +17,7 @@ use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::Frame;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use prost::Message;
-use raft_commands::etcd::error::{Code, EtcdError, NO_LEADER, TIMED_OUT};
+use raft_commands::etcd::error::{Code, EtcdError, TIMED_OUT};
 
 use super::connection::{ClientConnection, TimeLimitGuard};
 use super::{MAX_BUFFERED_RANGE_BYTES, MAX_SMALL_MESSAGE_BYTES, Protocol, grpc, json};
@@ -45,8 +45,6 @@ pub(super) struct Responder {
     pub(super) conn: Arc<ClientConnection>,
     pub(super) user: UserIdentity,
     pub(super) protocol: Protocol,
-    /// Whether the client has sent `hasleader`.
-    pub(super) requires_leader: bool,
     /// The memory reserved for the open call. `None` if the budget is exhausted or the whole
     /// connection is rejected; the call is then rejected.
     pub(super) permit: Option<Permit>,
@@ -213,8 +211,6 @@ impl Responder {
         encode_json: fn(&EtcdError) -> Vec<u8>,
     ) -> HttpResponse {
         self.record_error(error);
-        let detailed_error = self.name_unreachable_leader(error);
-        let error = detailed_error.as_ref().unwrap_or(error);
         if self.protocol == Protocol::Grpc {
             return grpc_error(error);
         }
@@ -222,16 +218,6 @@ impl Responder {
         let mut response = build_response(json::CONTENT_TYPE, body);
         *response.status_mut() = json::http_status(error);
         response
-    }
-
-    /// Extends `no leader` if there is a leader that the gate can't reach. A client that has sent
-    /// `hasleader` gets etcd's exact message, because it compares the whole text.
-    fn name_unreachable_leader(&self, error: &EtcdError) -> Option<EtcdError> {
-        if *error != NO_LEADER || self.requires_leader {
-            return None;
-        }
-        let leader = self.conn.shared.api.cluster.health.unreachable_leader()?;
-        Some(EtcdError::new(error.code, format!("{}: {leader}", error.message)))
     }
 
     /// Returns a future that resolves to [`STOPPED`] when the gate starts to shut down.

@@ -159,8 +159,7 @@ pub(super) fn handle_request(
     let permit =
         if conn.is_rejected { None } else { conn.shared.call_memory.try_acquire_many(call_bytes) };
     let call = build_call_context(conn, &head, protocol);
-    let (user, requires_leader) = (call.user.clone(), call.requires_leader);
-    let responder = Responder { conn: Arc::clone(conn), user, protocol, requires_leader, permit };
+    let responder = Responder { conn: Arc::clone(conn), user: call.user.clone(), protocol, permit };
     let route = find_route(&head, protocol);
     if responder.permit.is_none() {
         // Liveness probes still succeed: a gate that is only busy must not be restarted.
