@@ -125,3 +125,14 @@ fn client_that_still_sends_gets_its_replies_before_it_is_disconnected() {
     wait_until("a read", || redis_query(&mut observer, "EXISTS unread") == Ok(0));
     assert!(reader.read_to_end() == format!("${}\r\n{message}\r\n", message.len()));
 }
+
+#[test]
+fn stackexchange_client_that_asks_for_its_master_fails_over() {
+    for lookup in ["GET-MASTER-ADDR-BY-NAME", "MASTER"] {
+        let (mut cluster, gate) = start_cluster();
+        let mut client = RawClient::connect(&gate);
+        client.call(&format!("{STACKEXCHANGE_HANDSHAKE}\nSENTINEL {lookup} mymaster"));
+        cluster.node(1).kill();
+        assert_eq!(client.read_to_end(), "", "{lookup}");
+    }
+}

@@ -17,10 +17,6 @@ use crate::redis::gate::types::ClientId;
 /// The capacity of `Clients::sentinel_hosts`.
 pub(super) const MAX_HOSTS: NonZeroUsize = NonZeroUsize::new(65_536).unwrap();
 
-/// StackExchange.Redis sends `SENTINEL MASTERS` in each handshake, only to learn the kind of server.
-/// The command alone doesn't show that, since redis-py finds its master with it.
-const STACKEXCHANGE_LIBRARY_NAME: &[u8] = b"SE.Redis";
-
 /// The commands available on the Sentinel port. None of them can access data or other connections.
 const ALLOWED_COMMANDS: [&str; 17] = [
     "auth",
@@ -59,11 +55,7 @@ pub(crate) struct AwaitedRefresh {
 impl Clients {
     /// Clients ask for the master on one connection and use it on others, so only their host identifies them.
     pub(crate) fn record_sentinel_host(&mut self, slot: usize) {
-        let client = &self.connections[slot];
-        if client.library_name.starts_with(STACKEXCHANGE_LIBRARY_NAME) {
-            return;
-        }
-        if let Some(host) = client.host() {
+        if let Some(host) = self.connections[slot].host() {
             self.sentinel_hosts.put(host, ());
         }
     }

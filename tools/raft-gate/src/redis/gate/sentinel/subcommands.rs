@@ -18,6 +18,10 @@ use crate::redis::gate::environment::Environment;
 
 const NAME_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
+/// StackExchange.Redis sends `SENTINEL MASTERS` in each handshake, only to learn the kind of server.
+/// The command alone doesn't show that, since redis-py finds its master with it.
+const STACKEXCHANGE_LIBRARY_NAME: &[u8] = b"SE.Redis";
+
 impl Sentinel {
     pub(crate) fn handle_sentinel_command(
         &mut self,
@@ -32,23 +36,26 @@ impl Sentinel {
         {
             self.warn_of_unknown_name(&clients[slot], name, env);
         }
+        if is_master_lookup(subcommand, &clients[slot]) {
+            clients.record_sentinel_host(slot);
+        }
         let client = &clients[slot];
         Ok(match subcommand {
-            "sentinel|get-master-addr-by-name" => match self.look_up_master(slot, clients, env)? {
+            "sentinel|get-master-addr-by-name" => match self.look_up_master(client, env)? {
                 Some(Address { host, port }) => {
                     Reply::Array(vec![Reply::bulk(host), Reply::bulk(port.to_string())])
                 }
                 None => Reply::NullArray,
             },
-            "sentinel|master" => match self.look_up_master(slot, clients, env)? {
-                Some(address) => self.describe_master(&clients[slot], args.next()?, &address, env),
+            "sentinel|master" => match self.look_up_master(client, env)? {
+                Some(address) => self.describe_master(client, args.next()?, &address, env),
                 None => Reply::error("No such master with that name"),
             },
-            "sentinel|masters" => match self.look_up_master(slot, clients, env)? {
+            "sentinel|masters" => match self.look_up_master(client, env)? {
                 Some(address) => {
                     let names =
                         env.settings().sentinel.master_names.iter().cloned().map(Bytes::from);
-                    let describe = |name| self.describe_master(&clients[slot], name, &address, env);
+                    let describe = |name| self.describe_master(client, name, &address, env);
                     Reply::Array(names.map(describe).collect())
                 }
                 None => Reply::Array(Vec::new()),
@@ -77,15 +84,12 @@ impl Sentinel {
         }
     }
 
-    /// Returns the master's address, and records that the client's host uses Sentinel.
+    /// Returns the master's address, if there is a master.
     fn look_up_master(
         &self,
-        slot: usize,
-        clients: &mut Clients,
+        client: &Client,
         env: &Environment,
     ) -> Result<Option<Address>, ArgError> {
-        clients.record_sentinel_host(slot);
-        let client = &clients[slot];
         let address = self
             .master_address(client, env)
             .ok_or(ArgError::Other("SENTINEL needs a TCP connection"))?;
@@ -141,6 +145,15 @@ impl Sentinel {
         }
         let usable_count = self.other_gates(env).count() + 1;
         Reply::Status(format!("OK {usable_count} usable Sentinels. The nodes have a quorum").into())
+    }
+}
+
+/// Whether the client sends this subcommand in order to find its master.
+fn is_master_lookup(subcommand: &str, client: &Client) -> bool {
+    match subcommand {
+        "sentinel|get-master-addr-by-name" | "sentinel|master" => true,
+        "sentinel|masters" => !client.library_name.starts_with(STACKEXCHANGE_LIBRARY_NAME),
+        _ => false,
     }
 }
 
