@@ -63,6 +63,9 @@ const STUCK_TIMEOUT_FACTOR: u32 = 10;
 /// more.
 const DEADLOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long a half-closed connection stays open if its client doesn't close it.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Accept errors and handshake errors are each logged at most once per interval.
 const ERROR_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -304,12 +307,15 @@ impl<I: Io> EventLoop<I> {
 
     /// Reads once from a client, unless too many of its requests are buffered already.
     fn read_client(&mut self, slot: usize, now: ClockReading) -> io::Result<()> {
-        let wants_input = self.gate.clients.wants_input(slot);
-        let Some(socket) =
-            self.sockets[slot].as_mut().filter(|socket| socket.is_readable && wants_input)
-        else {
+        let Some(socket) = self.sockets[slot].as_mut().filter(|socket| socket.is_readable) else {
             return Ok(());
         };
+        if !self.gate.clients.wants_input(slot) {
+            if is_lingering(&self.gate.clients[slot], socket) {
+                socket.discard_input(&mut self.scratch);
+            }
+            return Ok(());
+        }
         let was_in_handshake = socket.is_in_handshake();
         let read_result = self.gate.clients.receive(slot, socket, &mut self.scratch, now.time);
         if was_in_handshake {
@@ -385,7 +391,7 @@ impl<I: Io> EventLoop<I> {
         let is_stuck = |since| now.since(since) >= stuck_timeout;
         for slot in 0..self.sockets.len() {
             let Some(socket) = &self.sockets[slot] else { continue };
-            if socket.half_closed_at.is_some_and(is_stuck) {
+            if socket.half_closed_at.is_some_and(|at| now.since(at) >= LINGER_TIMEOUT) {
                 self.close_client(slot, None);
             } else if socket.blocked_since.is_some_and(is_stuck) {
                 self.evict_client(slot, "it doesn't read its replies");
@@ -456,18 +462,17 @@ impl<I: Io> EventLoop<I> {
                 !socket.is_readable && client.input.is_empty() && !socket.is_in_handshake();
             let should_close =
                 client.is_closing || (self.stopping_since.is_some() && is_input_drained);
+            let is_lingering = is_lingering(client, socket);
             if should_close && client.is_drained() && !has_output {
-                // This client may still be sending, so it closes the connection first.
-                if client.must_reconnect && !socket.is_read_closed && self.stopping_since.is_none()
-                {
-                    socket.half_close(now.time);
-                } else {
+                if !is_lingering || self.stopping_since.is_some() {
                     self.close_client(slot, None);
+                    continue;
                 }
-                continue;
+                socket.half_close(now.time);
             }
             let can_write = has_output && !is_output_held && socket.blocked_since.is_none();
-            let can_read = socket.is_readable && self.gate.clients.wants_input(slot);
+            let can_read =
+                socket.is_readable && (is_lingering || self.gate.clients.wants_input(slot));
             if can_write || can_read || self.gate.clients.has_ready_requests(slot) {
                 self.schedule_client(slot);
             }
@@ -498,4 +503,10 @@ impl<I: Io> EventLoop<I> {
         }
         self.gate.disconnect(slot);
     }
+}
+
+/// Whether the gate disconnects a client that may still be sending. Its input is discarded, because
+/// a blocking client reads its replies only after it has sent its whole pipeline.
+const fn is_lingering<I: Io>(client: &Client, socket: &RedisSocket<I>) -> bool {
+    client.must_reconnect && client.is_closing && !socket.is_read_closed
 }

@@ -136,3 +136,22 @@ fn stackexchange_client_that_asks_for_its_master_fails_over() {
         assert_eq!(client.read_to_end(), "", "{lookup}");
     }
 }
+
+#[test]
+fn disconnected_client_can_finish_its_pipeline_and_need_not_close() {
+    // More than the sockets of both sides take.
+    let pipeline = "INCR unread\n".repeat(1 << 20);
+    let (mut cluster, gate) = start_cluster();
+    stop_node(&mut cluster, &gate);
+    let mut client = RawClient::connect(&gate);
+    client.call("ROLE");
+    cluster.start_node(1);
+    assert_eq!(client.0.fill_buf().expect("the gate should end its output"), b"");
+    client.send(&pipeline);
+
+    let mut observer = RawClient::connect(&gate);
+    wait_until("the gate to drop the client", || {
+        observer.call("INFO clients").contains("connected_clients:1\r")
+    });
+    assert!(observer.call("EXISTS unread").starts_with(":0"));
+}

@@ -167,6 +167,16 @@ impl<I: Io> RedisSocket<I> {
         }
     }
 
+    /// Reads once, and drops the bytes without decrypting them.
+    pub(crate) fn discard_input(&mut self, scratch: &mut [u8]) {
+        match self.stream.read(scratch) {
+            Ok(1..) => {}
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            Err(error) if error.kind() == ErrorKind::WouldBlock => self.is_readable = false,
+            Ok(0) | Err(_) => self.is_read_closed = true,
+        }
+    }
+
     fn end_output(&mut self) {
         // If this fails, the connection is already closed.
         if let Some(session) = &mut self.tls {
