@@ -12,6 +12,7 @@ use crate::membership::failover::ProxiedCluster;
 
 const SERIALIZABLE_GET: &str = r#"{"key":"YQ==","serializable":true}"#;
 const LINEARIZABLE_GET: &str = r#"{"key":"YQ=="}"#;
+const GET_BOT_KEY: &str = r#"{"key":"Ym90L2E=","serializable":true}"#;
 const NO_LEADER: &str = r#""error":"etcdserver: no leader""#;
 
 /// Kills nodes 1 and 2 once node 3 has applied all writes, and waits until it has lost its leader.
@@ -22,6 +23,12 @@ fn leave_only_node_3(cluster: &mut Cluster) {
     wait_until("node 3 to lose the leader", || {
         cluster.status(3).is_some_and(|status| status.leader.is_none())
     });
+}
+
+fn call_with_token(gate: &Gate, token: &str, path: &str, request: &str) -> String {
+    let mut client = EtcdClient::connect(gate);
+    client.send_with_headers(&format!("Authorization: {token}\r\n"), path, request);
+    client.read_response()
 }
 
 /// A transaction with these operations, each of which is a type and a request.
@@ -86,12 +93,7 @@ fn gate_that_starts_without_a_majority_serves_users_within_short_deadlines() {
     let flags = ["--require-login", "--cert", "tls/user-gate.pem", "--timeout", "10m"];
     let gate = Gate::start_with(&cluster, &flags);
     // This token reaches the gate without a login.
-    let mut client = EtcdClient::connect(&gate);
-    let mut read_with_token = |token: &str| {
-        let request = r#"{"key":"Ym90L2E=","serializable":true}"#;
-        client.send_with_headers(&format!("Authorization: {token}\r\n"), "kv/range", request);
-        client.read_response()
-    };
+    let read_with_token = |token: &str| call_with_token(&gate, token, "kv/range", GET_BOT_KEY);
     wait_until("a read", || read_with_token(&token).contains(r#""value":"bWluZQ==""#));
     assert_contains(&read_with_token(&format!("{token}0")), &[NO_LEADER]);
 
@@ -104,4 +106,22 @@ fn gate_that_starts_without_a_majority_serves_users_within_short_deadlines() {
     wait_until("a denial", || get("cat/a").stderr.contains("permission denied"));
     let anonymous = gate.etcdctl("get --consistency=s bot/a");
     assert_contains(&anonymous.stderr, &["user name is empty"]);
+}
+
+#[test]
+fn token_that_a_stale_read_has_accepted_is_checked_again_with_a_leader() {
+    let (mut cluster, gate, [revoked, valid]) = users::start_with_users(&binary_path("raft-gate"));
+    cluster.ctl("user disable");
+    leave_only_node_3(&mut cluster);
+    let call = |token, path, request| call_with_token(&gate, token, path, request);
+    for token in [&revoked, &valid] {
+        wait_until("a read", || call(token, "kv/range", GET_BOT_KEY).contains("revision"));
+    }
+
+    [1, 2].into_iter().for_each(|id| cluster.start_node(id));
+    cluster.wait_for_leader();
+    cluster.ctl("user rm bot --yes");
+    let put = r#"{"key":"YQ==","value":"bmV3"}"#;
+    wait_until("a write", || call(&valid, "kv/put", put).contains("revision"));
+    assert_contains(&call(&revoked, "kv/put", put), &["invalid auth token"]);
 }

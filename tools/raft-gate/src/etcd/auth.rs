@@ -6,6 +6,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use raft_client::{AsyncClient, ClientRequest};
 use raft_commands::etcd::Request;
@@ -75,13 +76,13 @@ impl CallContext {
             return Err(USER_EMPTY);
         }
         match self.api.upstreams.find(&self.user)? {
-            Some(upstream) => Ok(upstream),
+            Some(upstream) if !upstream.is_provisional.load(Ordering::Relaxed) => Ok(upstream),
             // Boxed, so that the common path doesn't carry this large future.
-            None => Box::pin(self.create_upstream(consistency)).await,
+            _ => Box::pin(self.create_upstream(consistency)).await,
         }
     }
 
-    /// Creates the upstream of a user that has none.
+    /// Creates the upstream of a user that has none, or confirms a provisional one.
     ///
     /// A token is verified first. The nodes reject an unknown token only while permissions are
     /// enabled, and the number of upstreams is limited, so made-up tokens could evict real users.
@@ -107,7 +108,7 @@ impl CallContext {
                 gate_upstream.auth.clone().on_behalf_of(name).map_err(|_| PERMISSION_DENIED)?,
             ),
         };
-        self.api.upstreams.add(&self.user, name, auth)
+        self.api.upstreams.add(&self.user, name, auth, consistency == Consistency::Stale)
     }
 
     async fn look_up_token(

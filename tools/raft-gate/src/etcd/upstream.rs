@@ -9,7 +9,7 @@
 //! - Before a write, a session that isn't fresh is opened or reopened under the same name.
 //! - If the cluster reports that the session has ended, it immediately stops being fresh.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -71,6 +71,8 @@ pub(super) struct Upstream {
     user_name: String,
     /// The credentials with which the clients connect.
     pub(super) auth: ClientAuth,
+    /// Whether only stale reads have confirmed the user, whose token may thus have been revoked.
+    pub(super) is_provisional: AtomicBool,
     /// Used for short reads. It is the client of the writer for small writes.
     pub(super) client: AsyncClient,
     /// Used for range reads, whose responses would delay all other responses.
@@ -107,7 +109,7 @@ impl UserUpstreams {
         let options =
             Options { timeout: options.timeout.min(MAX_REQUEST_TIMEOUT), ..options.clone() };
         let sessions = [WriteSession::new(), WriteSession::new()];
-        let gate_user = Upstream::new(&options, String::new(), auth.clone(), sessions);
+        let gate_user = Upstream::new(&options, String::new(), auth.clone(), sessions, false);
         UserUpstreams { options, gate_user, by_user: Mutex::new(LruCache::unbounded()) }
     }
 
@@ -141,10 +143,12 @@ impl UserUpstreams {
         user: &UserIdentity,
         user_name: String,
         auth: ClientAuth,
+        is_provisional: bool,
     ) -> Result<Arc<Upstream>, EtcdError> {
         let mut by_user = self.lock_by_user();
-        // A concurrent call of the same user may have added it already.
+        // The user may have a provisional upstream, or a concurrent call may have added one.
         if let Some(upstream) = by_user.get(user) {
+            upstream.is_provisional.fetch_and(is_provisional, Ordering::Relaxed);
             return Ok(Arc::clone(upstream));
         }
         let mut sessions = [WriteSession::new(), WriteSession::new()];
@@ -163,7 +167,7 @@ impl UserUpstreams {
             let idle_user = idle_user.clone();
             by_user.pop(&idle_user);
         }
-        let upstream = Upstream::new(&self.options, user_name, auth, sessions);
+        let upstream = Upstream::new(&self.options, user_name, auth, sessions, is_provisional);
         by_user.put(user.clone(), Arc::clone(&upstream));
         Ok(upstream)
     }
@@ -201,6 +205,7 @@ impl Upstream {
         user_name: String,
         auth: ClientAuth,
         sessions: [WriteSession; 2],
+        is_provisional: bool,
     ) -> Arc<Upstream> {
         let connect = || AsyncClient::from_setup(options.clone().with_auth(&auth));
         let writers = sessions.map(|session| Writer { client: connect(), session });
@@ -209,6 +214,7 @@ impl Upstream {
         Arc::new(Upstream {
             user_name,
             auth,
+            is_provisional: is_provisional.into(),
             client,
             bulk_client,
             lease_client,
