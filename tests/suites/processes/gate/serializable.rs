@@ -125,3 +125,32 @@ fn token_that_a_stale_read_has_accepted_is_checked_again_with_a_leader() {
     wait_until("a write", || call(&valid, "kv/put", put).contains("revision"));
     assert_contains(&call(&revoked, "kv/put", put), &["invalid auth token"]);
 }
+
+#[test]
+fn wrong_tokens_are_audited_without_a_majority() {
+    let (mut cluster, mut gate, [token, _]) = users::start_with_users(&binary_path("raft-gate"));
+    leave_only_node_3(&mut cluster);
+    gate.process.wait_for_output("no leader that a majority follows");
+    let wrong_token = format!("{token}0");
+    let login = format!(r#"{{"name":"bot","password":"{wrong_token}"}}"#);
+    wait_until("a record of the login", || {
+        assert_contains(
+            &EtcdClient::connect(&gate).call("auth/authenticate", &login),
+            &[NO_LEADER],
+        );
+        gate.output().contains("no user has this token")
+    });
+    let anonymous_records = || {
+        let output = gate.output();
+        let records = output.lines().filter(|line| line.contains("no user has this token"));
+        records.filter(|line| !line.contains("user=bot")).count()
+    };
+    assert_eq!(anonymous_records(), 0);
+    wait_until("a record of the read", || {
+        assert_contains(
+            &call_with_token(&gate, &wrong_token, "kv/range", GET_BOT_KEY),
+            &[NO_LEADER],
+        );
+        anonymous_records() > 0
+    });
+}

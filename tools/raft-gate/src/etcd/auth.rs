@@ -97,7 +97,8 @@ impl CallContext {
                     .token(token.as_bytes())
                     .map_err(|_| INVALID_AUTH_TOKEN)?;
                 let owner = self.look_up_token(token, consistency).await?;
-                let name = owner.name.ok_or(INVALID_AUTH_TOKEN)?;
+                let name =
+                    owner.name.ok_or_else(|| self.map_denial(INVALID_AUTH_TOKEN, consistency))?;
                 // The process now holds a valid token in memory, so core dumps must be disabled.
                 daemon::disable_core_dumps();
                 (name, auth)
@@ -111,6 +112,17 @@ impl CallContext {
         self.api.upstreams.add(&self.user, name, auth, consistency == Consistency::Stale)
     }
 
+    /// Replaces a stale read's denial of a token with `no leader`, and audits it. The token may be
+    /// newer than the node's state, and clients don't retry a failed login.
+    pub(super) fn map_denial(&self, error: EtcdError, consistency: Consistency) -> EtcdError {
+        let has_token = matches!(self.user, UserIdentity::Token(_));
+        if consistency != Consistency::Stale || !has_token || error != INVALID_AUTH_TOKEN {
+            return error;
+        }
+        self.api.audit_denial(&self.user, self.client_addr, &error);
+        NO_LEADER
+    }
+
     async fn look_up_token(
         &self,
         token: &str,
@@ -119,10 +131,6 @@ impl CallContext {
         let tokens = vec![TokenHash::from_token(token.as_bytes())];
         let (_, users) = self.query_users(tokens, consistency).await?;
         let name = users.owners.into_iter().next().flatten();
-        // The token may be newer than the node's state, and clients don't retry a failed login.
-        if name.is_none() && consistency == Consistency::Stale {
-            return Err(NO_LEADER);
-        }
         Ok(TokenOwner { name, is_auth_enabled: users.is_enabled })
     }
 
@@ -173,7 +181,8 @@ impl CallContext {
                 &self.client_addr.to_string(),
                 owner.as_deref(),
             );
-            return Err(AUTH_FAILED);
+            let may_be_new = owner.is_none() && consistency == Consistency::Stale;
+            return Err(if may_be_new { NO_LEADER } else { AUTH_FAILED });
         }
         let call = CallContext { user: UserIdentity::Token(token.as_str().into()), ..self.clone() };
         let empty_read = Request { txn: Some(TxnRequest::default()), ..Request::default() };
