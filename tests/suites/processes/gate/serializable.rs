@@ -154,3 +154,19 @@ fn wrong_tokens_are_audited_without_a_majority() {
         anonymous_records() > 0
     });
 }
+
+#[test]
+fn stale_denial_of_a_cached_token_is_not_final() {
+    let (mut cluster, mut gate, [token, other]) =
+        users::start_with_users(&binary_path("raft-gate"));
+    wait_until("a read", || {
+        call_with_token(&gate, &token, "kv/range", GET_BOT_KEY).contains("revision")
+    });
+    // To a node, a removed user looks like one that it hasn't learned of yet.
+    cluster.ctl("user rm bot --yes");
+    leave_only_node_3(&mut cluster);
+    gate.process.wait_for_output("no leader that a majority follows");
+    let read = |token| call_with_token(&gate, token, "kv/range", GET_BOT_KEY);
+    wait_until("a stale read", || read(&other).contains("permission denied"));
+    assert_contains(&read(&token), &[NO_LEADER]);
+}

@@ -109,7 +109,7 @@ impl CallContext {
             let attempt = |request| attempt(client, request);
             self.run_with_retry(client, build_request, attempt, RequestSize::Small).await
         };
-        reply.map_err(|error| self.map_error(error))
+        reply.map_err(|error| self.map_denial(self.map_error(error), consistency))
     }
 
     /// Like [`CallContext::finalize_response`], but a stale response keeps the term of its data.
