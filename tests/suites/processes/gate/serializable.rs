@@ -1,6 +1,8 @@
 //! Tests that etcd's serializable reads work without a majority, and are linearizable otherwise.
 //! In base64, `YQ==` is "a", `Yg==` is "b", `b2xk` is "old" and `bmV3` is "new".
 
+use std::time::Duration;
+
 use raft_test_cluster::harness::{
     Cluster, ClusterSpec, DropRule, assert_contains, binary_path, json_string_field, make_leader,
     wait_for, wait_until,
@@ -169,4 +171,36 @@ fn stale_denial_of_a_cached_token_is_not_final() {
     let read = |token| call_with_token(&gate, token, "kv/range", GET_BOT_KEY);
     wait_until("a stale read", || read(&other).contains("permission denied"));
     assert_contains(&read(&token), &[NO_LEADER]);
+}
+
+#[test]
+fn node_that_is_cut_off_serves_no_stale_read_while_another_knows_a_leader() {
+    let mut proxied = ProxiedCluster::start(ClusterSpec::STABLE_LEADER);
+    make_leader(&proxied.cluster, 1);
+    // Node 3 keeps following a silent leader.
+    proxied.cluster.node(3).kill();
+    proxied.start_node(3, &["--set", "Cluster.ElectionTimeout=10m"]);
+    let knows_leader = |cluster: &Cluster, id| cluster.wait_for_status(id).leader.is_some();
+    proxied.cluster.ctl("put a old");
+    proxied.faults.set_drop_rule(Some(DropRule::Between(1, 2)));
+    proxied.cluster.ctl("put a new");
+    wait_until("node 2 to lose the leader", || !knows_leader(&proxied.cluster, 2));
+    // Node 3 now fails reads, as it would with an overloaded leader.
+    proxied.refuse_new_connections(1);
+    proxied.cluster.node(1).freeze();
+
+    let mut gate = Gate::start_with(&proxied.cluster, &["--timeout", "2s"]);
+    gate.process.wait_for_output("reaches a follower, but not its leader");
+    let mut client = EtcdClient::connect(&gate);
+    // The error depends on which node rejects the read last. Node 3 does so just before the deadline,
+    // and the delay makes it miss that.
+    proxied.faults.set_delay(Duration::from_millis(50));
+    wait_until("node 2 to reject a read last", || {
+        let response = client.call("kv/range", SERIALIZABLE_GET);
+        assert_contains(&response, &[r#""error":"#]);
+        response.contains(NO_LEADER)
+    });
+
+    proxied.cluster.node(3).kill();
+    client.call_until_field("revision", "kv/range", SERIALIZABLE_GET);
 }

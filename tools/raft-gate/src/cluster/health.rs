@@ -38,8 +38,12 @@ pub(crate) enum HealthError {
     /// Like `NodesUnreachable`, with the error of a node's host name.
     #[error("the gate can't reach any node: {0}")]
     LookupFailed(String),
+    /// Nodes respond, and none of them knows a leader.
     #[error("the gate finds no leader that a majority follows")]
     NoLeader,
+    /// The probe has found no leader, but the nodes don't confirm that there is none.
+    #[error("{}", HealthError::NoLeader)]
+    LeaderUnconfirmed,
     #[error("{0}")]
     LeaderUnreachable(UnreachableLeader),
     #[error("the leader's disk is full")]
@@ -100,6 +104,9 @@ impl HealthError {
         if let Some(leader) = UnreachableLeader::from_statuses(&statuses) {
             return HealthError::LeaderUnreachable(leader);
         }
+        if !statuses.is_empty() && statuses.iter().all(|status| status.leader.is_none()) {
+            return HealthError::NoLeader;
+        }
         match rejection.reason {
             CannotConnect if statuses.is_empty() => {
                 let mut results = rejection.tried.iter().map(|attempt| &attempt.result);
@@ -109,7 +116,7 @@ impl HealthError {
                 }
             }
             TimedOut(_) => HealthError::NoResponse(error.to_string()),
-            _ => HealthError::NoLeader,
+            _ => HealthError::LeaderUnconfirmed,
         }
     }
 
@@ -191,18 +198,26 @@ impl ClusterHealth {
     /// gate can't reach its leader.
     pub(crate) fn is_isolated(&self, is_write: bool) -> bool {
         use HealthError::{
-            LeaderUnreachable, LookupFailed, NoLeader, NoResponse, NodesUnreachable,
+            LeaderUnconfirmed, LeaderUnreachable, LookupFailed, NoLeader, NoResponse,
+            NodesUnreachable,
         };
         match self.check_leader_contact() {
-            Err(NodesUnreachable | LookupFailed(_) | NoLeader | NoResponse(_)) => true,
+            Err(
+                NodesUnreachable | LookupFailed(_) | NoLeader | LeaderUnconfirmed | NoResponse(_),
+            ) => true,
             Err(LeaderUnreachable(_)) => is_write,
             _ => false,
         }
     }
 
     /// The error of the latest probe, even if the outage is too short to fail a check.
-    pub(crate) fn last_error(&self) -> Option<HealthError> {
+    fn last_error(&self) -> Option<HealthError> {
         self.lock_state().outage.as_ref().map(|outage| outage.error.clone())
+    }
+
+    /// Whether the latest probe has failed, and none of the nodes that then responded knew a leader.
+    pub(crate) fn is_leaderless(&self) -> bool {
+        self.last_error() == Some(HealthError::NoLeader)
     }
 
     /// The leader that the latest probe has learned of, but couldn't reach.

@@ -1,8 +1,9 @@
 //! Serves `serializable` reads. They are linearizable while the gate reaches a leader, and otherwise
 //! become stale reads, which any node serves from its own state.
 //!
-//! A slow read doesn't show that there is no leader. So a read becomes stale only if a search for
-//! the leader has failed, and a node confirms that it still knows none.
+//! Neither a failed read nor one node's view shows that there is no leader: the leader may be busy,
+//! and the node cut off. So a read becomes stale only if the gate's probe has failed, and none of the
+//! nodes that it reaches knows a leader.
 
 use std::time::Duration;
 
@@ -13,7 +14,6 @@ use tokio::time::{Instant, sleep};
 use super::api::CallContext;
 use super::errors::RETRY_DELAY;
 use super::messages::{RequestOp, TxnRequest};
-use crate::cluster::HealthError;
 
 /// Whether all operations of a transaction are serializable ranges. Unlike in etcd, there must be
 /// at least one, since the client hasn't accepted stale data otherwise.
@@ -47,7 +47,7 @@ impl CallContext {
             () = self.wait_for_outage() => None,
         };
         match error {
-            Some(error) if !self.is_caused_by_outage(&error).await => Err(error),
+            Some(error) if error != NO_LEADER || !self.is_leaderless().await => Err(error),
             _ => read(Consistency::Stale).await,
         }
     }
@@ -55,14 +55,7 @@ impl CallContext {
     /// Returns once there is no leader, and the call has waited long enough for an election.
     async fn wait_for_outage(&self) {
         sleep(self.election_wait()).await;
-        loop {
-            let has_probe_failed = matches!(
-                self.api.cluster.health.last_error(),
-                Some(HealthError::NoLeader | HealthError::NoResponse(_))
-            );
-            if has_probe_failed && self.is_node_leaderless().await {
-                return;
-            }
+        while !self.is_leaderless().await {
             sleep(RETRY_DELAY).await;
         }
     }
@@ -79,18 +72,12 @@ impl CallContext {
         self.deadline.map_or(timeout, |deadline| half_of_remaining(deadline).min(timeout))
     }
 
-    /// Whether a linearizable read has failed for lack of a leader, and a stale one may succeed.
-    async fn is_caused_by_outage(&self, error: &EtcdError) -> bool {
-        // A gate without any node fails at once, so that the client tries another one.
-        let has_no_node = matches!(
-            self.api.cluster.health.last_error(),
-            Some(HealthError::NodesUnreachable | HealthError::LookupFailed(_))
-        );
-        *error == NO_LEADER && !has_no_node && self.is_node_leaderless().await
-    }
-
-    /// Whether a node reports that it knows no leader. The latest probe may predate an election.
-    async fn is_node_leaderless(&self) -> bool {
+    /// Whether the gate reaches nodes, but none that knows a leader.
+    async fn is_leaderless(&self) -> bool {
+        if !self.api.cluster.health.is_leaderless() {
+            return false;
+        }
+        // The latest probe may predate an election.
         let status = self.node_status(&self.api.upstreams.gate_user.stale_client).await;
         status.is_ok_and(|status| status.leader.is_none())
     }
