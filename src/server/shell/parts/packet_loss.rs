@@ -25,6 +25,10 @@ const WINDOW: usize = 15;
 const MIN_LOSSY_SAMPLES: usize = 5;
 const BEGIN_PERCENT: i64 = 3;
 
+/// This many lost segments don't count towards `BEGIN_PERCENT`. An idle link carries so few that a
+/// loss rate of 1 % would otherwise reach it by chance every few minutes.
+const TOLERATED_LOSSES: i64 = 4;
+
 /// A link recovers once the loss in this many samples is below 1 %.
 const RECOVERY_SAMPLES: usize = 10;
 
@@ -169,17 +173,26 @@ impl LinkHistory {
             });
         }
         let lossy_samples = self.samples.iter().filter(|(_, segments)| segments.lost > 0).count();
-        let percent = self.percent(WINDOW);
-        self.is_lossy = lossy_samples >= MIN_LOSSY_SAMPLES && percent >= BEGIN_PERCENT;
+        let Segments { sent, lost } = self.total(WINDOW);
+        self.is_lossy = lossy_samples >= MIN_LOSSY_SAMPLES
+            && 100 * (lost - TOLERATED_LOSSES) >= BEGIN_PERCENT * sent;
         let duration = now.since(self.samples.front()?.0) + SAMPLE_INTERVAL;
-        self.is_lossy.then_some(LossChange::Began { percent, duration })
+        self.is_lossy.then_some(LossChange::Began { percent: self.percent(WINDOW), duration })
     }
 
     /// The loss in the last `count` samples, rounded down.
     fn percent(&self, count: usize) -> i64 {
+        let Segments { sent, lost } = self.total(count);
+        100 * lost / sent.max(1)
+    }
+
+    /// The sum of the last `count` samples.
+    fn total(&self, count: usize) -> Segments {
         let recent = self.samples.iter().rev().take(count).map(|(_, segments)| segments);
-        let lost: i64 = recent.clone().map(|segments| segments.lost).sum();
-        100 * lost / recent.map(|segments| segments.sent).sum::<i64>().max(1)
+        Segments {
+            sent: recent.clone().map(|segments| segments.sent).sum(),
+            lost: recent.map(|segments| segments.lost).sum(),
+        }
     }
 }
 
@@ -279,6 +292,14 @@ mod tests {
                 assert_eq!(host.run(20, [IDLE, IDLE]), [], "after {name}");
             }
         }
+    }
+
+    #[test]
+    fn slight_loss_on_an_idle_link_is_seldom_reported() {
+        let links = [Link { loss: 0.01, ..IDLE }, Link { segments: 10, loss: 0.01, ..IDLE }];
+        let changes = hosts().flat_map(|mut host| host.run(720, links));
+        let reports_in_ten_hours = changes.filter(|(_, is_lossy)| *is_lossy).count();
+        assert!(reports_in_ten_hours < 15, "{reports_in_ten_hours}");
     }
 
     #[test]
