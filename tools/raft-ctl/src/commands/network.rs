@@ -125,13 +125,22 @@ impl Network {
             let reports = codes.iter().flat_map(|code| reports(cluster, *code));
             reports.map(|(by, about, _)| Link::new(by.number(), about.number())).collect()
         };
-        Network {
+        let mut network = Network {
             leader: leader.map(NodeId::number),
             voters: all_voters.into_iter().filter(is_running).map(NodeId::number).collect(),
             candidates: candidates.map(|status| status.node.id.number()).collect(),
             down: links(DISCONNECTED_CODES),
             lossy: links(&[HealthCode::PacketLoss]),
+        };
+        // A transfer blocks writes until its target has caught up. But loss at the leader puts all
+        // followers out of sync now and then, and only a transfer ends that.
+        if let Some(leader) = cluster.leader().filter(|_| !network.is_leader_lossy()) {
+            for peer in leader.peers.iter().filter(|peer| !quorum::is_in_sync(leader, peer.member))
+            {
+                network.candidates.remove(&peer.member.id.number());
+            }
         }
+        network
     }
 
     pub(super) fn is_leader_lossy(&self) -> bool {
@@ -240,6 +249,7 @@ mod tests {
 
     use raft_client::{Attempt, ClientError, Endpoint, NodeInfo, RejectedError, RejectionReason};
     use raft_ctl_core::commands::cluster_status::QueriedNode;
+    use raft_model::Member;
     use raft_test_cluster::fake;
     use raft_wire::{HealthReason, PeerReport, StatusRole};
     use rand::rngs::SmallRng;
@@ -260,6 +270,32 @@ mod tests {
         network.better_leader().map(|(_, target)| target)
     }
 
+    fn peer_report(leader: &StatusReply, member: Member) -> PeerReport {
+        PeerReport {
+            member,
+            connected: true,
+            matched: leader.last,
+            next: leader.last,
+            inflight_bytes: 0,
+            round_trip: None,
+            heard_ago: Some(Duration::ZERO),
+        }
+    }
+
+    fn endpoint(id: NodeId) -> Endpoint {
+        Endpoint { node: Some(id), ..Endpoint::parse("127.0.0.1:1").unwrap() }
+    }
+
+    fn queried_node(id: NodeId, response: Result<StatusReply, ClientError>) -> QueriedNode {
+        QueriedNode {
+            endpoint: endpoint(id),
+            response: response.map(Into::into),
+            certificate: None,
+            info: NodeInfo::default(),
+            exclusion: None,
+        }
+    }
+
     /// The links that are down if `raft-ctl` gets `result` from node 3, which the leader has missed
     /// for `silence` seconds. `is_missed_by_all` says whether node 2 misses it too.
     fn links_down(result: AttemptResult, silence: u64, is_missed_by_all: bool) -> usize {
@@ -268,30 +304,19 @@ mod tests {
         let (second, third) = (member(1), member(2));
         leader.reasons =
             vec![HealthReason::new(HealthCode::LinkDown, Some(third.id), String::new())];
-        leader.peers = vec![PeerReport {
-            member: third,
-            connected: false,
-            matched: leader.last,
-            next: leader.last,
-            inflight_bytes: 0,
-            round_trip: None,
-            heard_ago: Some(Duration::from_secs(silence)),
-        }];
+        let heard_ago = Some(Duration::from_secs(silence));
+        leader.peers =
+            vec![PeerReport { connected: false, heard_ago, ..peer_report(&leader, third) }];
         let mut follower =
             StatusReply { node: second, role: StatusRole::Follower, ..leader.clone() };
         follower.reasons.retain(|_| is_missed_by_all);
-        let endpoint = Endpoint { node: Some(third.id), ..Endpoint::parse("127.0.0.1:1").unwrap() };
-        let tried = vec![Attempt { endpoint: endpoint.clone(), result }];
+        let tried = vec![Attempt { endpoint: endpoint(third.id), result }];
         let error = RejectedError { reason: RejectionReason::CannotConnect, tried };
-        let responses =
-            [Ok(leader.into()), Ok(follower.into()), Err(ClientError::Refused(error.into()))];
-        let nodes = responses.map(|response| QueriedNode {
-            endpoint: endpoint.clone(),
-            response,
-            certificate: None,
-            info: NodeInfo::default(),
-            exclusion: None,
-        });
+        let nodes = [
+            queried_node(leader.node.id, Ok(leader)),
+            queried_node(second.id, Ok(follower)),
+            queried_node(third.id, Err(ClientError::Refused(error.into()))),
+        ];
         Network::observe(&ClusterStatus { nodes: nodes.into(), selected: None }).down.len()
     }
 
@@ -303,6 +328,32 @@ mod tests {
         assert_eq!(links_down(unreachable(), 60, true), 0, "the host is down");
         assert_eq!(links_down(unreachable(), 5, false), 0, "node 2 may not have noticed yet");
         assert_eq!(links_down(AttemptResult::Silent, 60, false), 0, "the node hangs");
+    }
+
+    /// The advised target if the leader reports `reasons` about the other nodes.
+    fn target_for_reasons(reasons: &[(HealthCode, u16)]) -> Option<u16> {
+        let mut leader = fake::leader_status();
+        let members = leader.configuration.members().iter().filter_map(|info| info.identity());
+        let followers: Vec<_> = members.skip(1).collect();
+        let follower = |node| StatusReply { node, role: StatusRole::Follower, ..leader.clone() };
+        let mut statuses: Vec<_> = followers.iter().copied().map(follower).collect();
+        let to_reason = |&(code, node): &(HealthCode, u16)| {
+            HealthReason::new(code, NodeId::new(node), String::new())
+        };
+        leader.reasons = reasons.iter().map(to_reason).collect();
+        leader.peers = followers.iter().map(|member| peer_report(&leader, *member)).collect();
+        statuses.push(leader);
+        let nodes = statuses.into_iter().map(|status| queried_node(status.node.id, Ok(status)));
+        target(&Network::observe(&ClusterStatus { nodes: nodes.collect(), selected: None }))
+    }
+
+    #[test]
+    fn target_must_be_in_sync_unless_the_leader_loses_packets() {
+        use HealthCode::{LinkDown, OutOfSync, PacketLoss};
+        assert_eq!(target_for_reasons(&[(LinkDown, 3)]), Some(2));
+        assert_eq!(target_for_reasons(&[(LinkDown, 3), (OutOfSync, 2)]), None);
+        let lossy_leader = [(PacketLoss, 2), (PacketLoss, 3), (OutOfSync, 2), (OutOfSync, 3)];
+        assert_eq!(target_for_reasons(&lossy_leader), Some(2));
     }
 
     #[test]
