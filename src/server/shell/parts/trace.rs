@@ -78,7 +78,9 @@ fn log_message<S: Read + Write>(
     connection: &Connection<S>,
     summary: &MessageSummary,
 ) {
-    let target = if summary.is_heartbeat() { HEARTBEAT } else { WIRE };
+    // Followers repeat the leader hint to measure their links, which would fill an idle trace.
+    let is_periodic = summary.is_heartbeat() || summary.kind == "follows";
+    let target = if is_periodic { HEARTBEAT } else { WIRE };
     if !log_enabled!(target: target, Level::Trace) {
         return;
     }

@@ -67,6 +67,7 @@ fn trace_can_omit_heartbeats() {
     cluster.start_node(3);
     make_leader(&cluster, 1);
     wait_for_line(&mut cluster, 2, &["received peer=1 kind=heartbeat "]);
+    wait_for_line(&mut cluster, 2, &["received peer=3 kind=follows "]);
     cluster.ctl("put marker value");
     wait_for_line(&mut cluster, 1, &["key=marker"]);
     assert!(!cluster.node(1).output().contains("kind=heartbeat"));
