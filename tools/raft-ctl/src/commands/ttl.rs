@@ -19,12 +19,12 @@ use super::write;
 
 #[derive(Serialize)]
 struct TtlJson<'a> {
-    v: u32,
-    key: Blob<'a>,
     exists: bool,
-    ttl_seconds: Option<f64>,
-    session: Option<Blob<'a>>,
+    key: Blob<'a>,
     read_index: u64,
+    session: Option<Blob<'a>>,
+    ttl_seconds: Option<f64>,
+    v: u32,
     #[serde(flatten)]
     staleness: Option<Staleness>,
 }
