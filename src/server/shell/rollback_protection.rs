@@ -26,8 +26,8 @@ use crate::identity::data_loss::describe_data_loss;
 use crate::identity::{PeerEvidence, PeerVerdict};
 use crate::io_trait::Io;
 
-/// The delay before the commit index is written, so that it survives a process crash.
-const COMMIT_WRITE_DELAY: Duration = Duration::from_millis(50);
+/// The minimum time between two writes of the commit index, with which it survives a process crash.
+const COMMIT_WRITE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The delay between writing the commit index and syncing it. Syncing on every commit would double
 /// the number of syncs.
@@ -283,8 +283,14 @@ impl<I: Io> Server<I> {
     /// a term is stored before its entries and reported before its messages.
     pub(super) fn update_protection(&mut self) {
         let NodePhase::Serving(serving) = &mut self.phase else { return };
-        let ServingState { protection, driver, pending_exit: None, written_commit, .. } =
-            &mut **serving
+        let ServingState {
+            protection,
+            driver,
+            pending_exit: None,
+            written_commit,
+            next_commit_write_at,
+            ..
+        } = &mut **serving
         else {
             return;
         };
@@ -296,7 +302,7 @@ impl<I: Io> Server<I> {
         if *written_commit != protection.provenance().committed
             && !self.deadlines.contains(TimerKind::CommitWrite)
         {
-            self.deadlines.set(TimerKind::CommitWrite, self.now + COMMIT_WRITE_DELAY);
+            self.deadlines.set(TimerKind::CommitWrite, self.now.max(*next_commit_write_at));
         }
         if update.has_recovered {
             self.logger
@@ -317,6 +323,7 @@ impl<I: Io> Server<I> {
         let NodePhase::Serving(serving) = &mut self.phase else { return };
         let lineage = serving.protection.lineage(serving.driver.raft());
         serving.written_commit = lineage.committed();
+        serving.next_commit_write_at = self.now + COMMIT_WRITE_INTERVAL;
         serving.driver.save_lineage(LineageWork { lineage, needs_sync: false });
         if self.settings.config().storage.sync == SyncPolicy::Always
             && !self.deadlines.contains(TimerKind::CommitSync)

@@ -122,6 +122,7 @@ impl<I: Io> Server<I> {
             history,
             rejections: RejectionTracker::default(),
             written_commit: provenance.committed,
+            next_commit_write_at: self.now,
             protection: RollbackProtection::new(
                 local_node.member,
                 local_node.start,

@@ -51,6 +51,8 @@ pub(crate) struct ServingState {
     pub(crate) rejections: RejectionTracker,
     /// The committed entry that was last written to disk.
     pub(crate) written_commit: LogId,
+    /// The earliest time at which the commit index is written again.
+    pub(crate) next_commit_write_at: Time,
     /// The last committed entry of the log, while the log thread copies the log.
     pub(crate) pending_log_copy: Option<LogId>,
     /// The exit to perform once the pending metadata writes are durable.
