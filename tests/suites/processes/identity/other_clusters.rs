@@ -72,13 +72,19 @@ fn assert_clusters_do_not_merge(spec: &ClusterSpec) {
     let mut cluster = bootstrap_cluster(spec);
     write_keys(&cluster, "real");
     cluster.wait_for_convergence();
+    // After a clean stop, the node knows all its keys without a leader.
+    cluster.node(1).shut_down();
+    cluster.start_node(1);
     restart_without_volumes(&mut cluster, &[]);
     cluster.client().put_until_acked("stray", "value");
     make_leader(&cluster, 2);
     restart_with_volume(&mut cluster, 1);
-    let health = wait_for_health(&cluster, &["of node 1, ", "of node 2 and node 3, "]);
+    let health = wait_for_health(
+        &cluster,
+        &["of node 1, ", " old, with 100 keys", "of node 2 and node 3, "],
+    );
     // The output has each cluster's age and key count.
-    assert_contains(&health, &["other_cluster", " old, with 10", " old, with 1 key", "mount the"]);
+    assert_contains(&health, &["other_cluster", " old, with 1 key", "mount the"]);
     assert!(!health.contains("data_lost") && !health.contains("empty"), "{health}");
     assert_contains(&cluster.try_ctl("members replace 1 --yes").stderr, &["another cluster"]);
     cluster.node(2).wait_for_output("other_cluster");

@@ -118,12 +118,13 @@ fn restarted_node_reports_replay_progress_until_ready() {
     for id in 1..=3 {
         monitored.cluster.node(id).kill();
     }
-    // Alone, the node can't learn which of its entries are committed.
+    // Alone and without this file, the node can't learn which of its entries are committed.
+    fs::write(monitored.cluster.data_directory(1).join("lineage"), "").unwrap();
     monitored.start_node(1);
     wait_until("the progress of the replay", || {
         monitored.get(1, "/livez").is_some_and(|(status, body)| {
             assert_eq!(status, 200, "{body}");
-            body.starts_with("the node works, and is replaying its log: 0 of ")
+            body.starts_with("the node works, and is replaying its log: ")
         })
     });
     monitored.start_node(2);
