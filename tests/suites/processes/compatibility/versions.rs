@@ -15,8 +15,8 @@ use raft_state::kv::{LEASE_PREFIX, Machine, Response};
 use raft_storage::{Inspector, RealDisk};
 use raft_test_cluster::harness::{Cluster, ClusterSpec, raw, repo_path, run};
 use raft_wire::{
-    ConnectionKind, DecodedFrame, FrameReader, HelloReply, HelloResult, Reply, ReplyBody,
-    TrafficKind,
+    AdminRequest, ConnectionKind, DataAge, DecodedFrame, FrameReader, HelloReply, HelloResult,
+    Reply, ReplyBody, Request, RequestBody, TrafficKind,
 };
 
 /// Returns the fixture directory of each version.
@@ -192,17 +192,34 @@ fn decode_reply(bytes: &[u8]) -> Reply {
     reply
 }
 
+/// Whether `bytes` are a frame that asks for the [`DataAge`].
+fn is_data_age_request(bytes: &[u8]) -> bool {
+    let mut reader = FrameReader::after_handshake(TrafficKind::Requests);
+    reader.fill(&mut &*bytes, usize::MAX).expect("reading from a slice can't fail");
+    let Ok(Some(frame)) = reader.next_frame() else { return false };
+    matches!(
+        frame.decode(),
+        Ok(DecodedFrame::Request(Request { body: RequestBody::Read { query, .. }, .. }))
+            if AdminRequest::decode(&query) == Ok(AdminRequest::DataAge)
+    )
+}
+
 /// Returns the `recorded` reply, with its log positions, times and error texts replaced by those of
 /// the `received` reply.
-fn expected_reply(recorded: &[u8], received: &[u8]) -> BytesMut {
+fn expected_reply(request: &[u8], recorded: &[u8], received: &[u8]) -> BytesMut {
     let (mut old, new) = (decode_reply(recorded), decode_reply(received));
     if let (
         ReplyBody::Answer { answer: payload, .. },
         ReplyBody::Answer { answer: new_payload, .. },
     ) = (&mut old.body, &new.body)
-        && let Some(renewed) = with_renewed_leases(payload, new_payload)
     {
-        *payload = renewed;
+        if is_data_age_request(request) {
+            // Both of its fields depend on time, so only the encoding is compared.
+            assert!(DataAge::decode(payload).is_ok(), "the recorded data age should decode");
+            *payload = DataAge::decode(new_payload).expect("a data age").encode().into();
+        } else if let Some(renewed) = with_renewed_leases(payload, new_payload) {
+            *payload = renewed;
+        }
     }
     match (&mut old.body, new.body) {
         (ReplyBody::Done { at, .. }, ReplyBody::Done { at: position, .. }) => *at = position,
@@ -256,7 +273,7 @@ fn recorded_requests_get_the_same_replies() {
             fs::read_to_string(version_dir.join("wire.txt")).expect("failed to read the file");
         // Each connection, and whether its next message is the hello reply.
         let mut connections: Vec<(TcpStream, bool)> = Vec::new();
-        let mut command = "";
+        let (mut command, mut last_request) = ("", Vec::new());
         for line in text.lines() {
             let mut fields = line.split(' ');
             let (first_field, direction) = (fields.next().expect("a word"), fields.next());
@@ -278,6 +295,7 @@ fn recorded_requests_get_the_same_replies() {
             let (stream, is_hello_reply) = &mut connections[connection_index];
             if direction == Some(">") {
                 stream.write_all(&bytes).expect("failed to send the request");
+                last_request = bytes;
                 continue;
             }
             let received = read_message(stream, *is_hello_reply);
@@ -288,8 +306,10 @@ fn recorded_requests_get_the_same_replies() {
                 };
                 assert_eq!(protocol(&received), protocol(&bytes), "{command}");
             } else {
-                let [expected, received] =
-                    [expected_reply(&bytes, &received), BytesMut::from(&received[..])];
+                let [expected, received] = [
+                    expected_reply(&last_request, &bytes, &received),
+                    BytesMut::from(&received[..]),
+                ];
                 assert_eq!(received, expected, "{command}");
             }
         }
