@@ -26,7 +26,8 @@ fn restart(cluster: &mut Cluster, signal: Signal) {
 
 fn json_number(cluster: &Cluster, line: &str, key: &str) -> Option<f64> {
     let output = cluster.ctl(&format!("{line} --consistency stale --json"));
-    let json: serde_json::Value = serde_json::from_str(output.lines().last().unwrap()).unwrap();
+    let line = output.lines().last().expect("the output should have a line");
+    let json: serde_json::Value = serde_json::from_str(line).expect("the line should be JSON");
     json.get(key).unwrap_or_else(|| panic!("{output}")).as_f64()
 }
 
