@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use raft_archive::archiver::{self, LogHead};
 use raft_archive::{ArchiveError, ClusterHash, DualTimestamp};
-use raft_client::{Client, ClientError, RejectionReason};
+use raft_client::{Client, ClientError, Endpoint, RejectionReason};
 use raft_model::{ClockOffset, Index, LogId, Member, Term};
 use raft_state::kv::CheckpointReport;
 use raft_storage::SnapshotHeader;
@@ -44,7 +44,7 @@ struct NodeConnection {
 impl LeaderClient {
     pub(super) fn find(context: &Context) -> Result<LeaderClient, CliError> {
         let cluster = ClusterStatus::query(context);
-        if let Some(error) = replaced_cluster_error(&cluster) {
+        if let Some(error) = replaced_cluster_error(&cluster, &context.endpoints) {
             return Err(diagnose::to_cli_error(error, context));
         }
         cluster.require_reachable()?;
@@ -141,10 +141,19 @@ fn cluster_hash_from_snapshot(first_chunk: &[u8]) -> Result<ClusterHash, CliErro
 
 /// Returns one node's rejection if another cluster has replaced the archiver's: there is no leader,
 /// and more nodes belong to another cluster than to this one. Addresses without a node don't count,
-/// since a restored cluster may have fewer nodes.
-fn replaced_cluster_error(cluster: &ClusterStatus) -> Option<&ClientError> {
+/// since a restored cluster may have fewer nodes. Nor do those that the archiver has dropped from
+/// `endpoints`, though a member may still list them.
+fn replaced_cluster_error<'a>(
+    cluster: &'a ClusterStatus,
+    endpoints: &[Endpoint],
+) -> Option<&'a ClientError> {
+    let is_known = |node: &&QueriedNode| {
+        let has_its_id = |known: &Endpoint| known.node.is_some() && known.node == node.id();
+        endpoints.contains(&node.endpoint) || endpoints.iter().any(has_its_id)
+    };
     let own_count = cluster.live_statuses().filter(|status| status.cluster.is_some()).count();
-    let rejections: Vec<_> = cluster.nodes.iter().filter_map(wrong_cluster_error).collect();
+    let rejections: Vec<_> =
+        cluster.nodes.iter().filter(is_known).filter_map(wrong_cluster_error).collect();
     (cluster.leader().is_none() && rejections.len() > own_count).then(|| rejections[0])
 }
 
