@@ -63,7 +63,7 @@ const STUCK_TIMEOUT_FACTOR: u32 = 10;
 /// more.
 const DEADLOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a half-closed connection stays open if its client doesn't close it.
+/// How long a half-closed connection stays open if its client neither sends nor closes it.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Accept errors and handshake errors are each logged at most once per interval.
@@ -312,7 +312,7 @@ impl<I: Io> EventLoop<I> {
         };
         if !self.gate.clients.wants_input(slot) {
             if is_lingering(&self.gate.clients[slot], socket) {
-                socket.discard_input(&mut self.scratch);
+                socket.discard_input(&mut self.scratch, now.time);
             }
             return Ok(());
         }
@@ -391,7 +391,9 @@ impl<I: Io> EventLoop<I> {
         let is_stuck = |since| now.since(since) >= stuck_timeout;
         for slot in 0..self.sockets.len() {
             let Some(socket) = &self.sockets[slot] else { continue };
-            if socket.half_closed_at.is_some_and(|at| now.since(at) >= LINGER_TIMEOUT) {
+            // Input after the close would cause a reset, which drops undelivered replies.
+            let is_quiet = |since| now.since(socket.discarded_at.max(since)) >= LINGER_TIMEOUT;
+            if socket.half_closed_at.is_some_and(|at| is_quiet(at) || is_stuck(at)) {
                 self.close_client(slot, None);
             } else if socket.blocked_since.is_some_and(is_stuck) {
                 self.evict_client(slot, "it doesn't read its replies");

@@ -155,3 +155,27 @@ fn disconnected_client_can_finish_its_pipeline_and_need_not_close() {
     });
     assert!(observer.call("EXISTS unread").starts_with(":0"));
 }
+
+#[test]
+fn client_that_keeps_sending_gets_its_replies_after_idle_clients_are_dropped() {
+    let message = "x".repeat(1 << 20);
+    let (mut cluster, gate) = start_cluster();
+    stop_node(&mut cluster, &gate);
+    let [mut sender, _idle] = [(); 2].map(|()| {
+        let mut client = RawClient::connect(&gate);
+        client.call("ROLE");
+        client
+    });
+    let echo = redis::cmd("ECHO").arg(&message).get_packed_command();
+    sender.0.get_mut().write_all(&echo).expect("the connection should be open");
+    sender.0.fill_buf().expect("the reply should begin");
+
+    cluster.start_node(1);
+    let mut observer = RawClient::connect(&gate);
+    wait_until("the gate to drop the idle client", || {
+        sender.send("");
+        !observer.call("INFO clients").contains("connected_clients:3\r")
+    });
+    sender.send("");
+    assert!(sender.read_to_end() == format!("${}\r\n{message}\r\n", message.len()));
+}

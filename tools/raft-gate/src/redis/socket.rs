@@ -33,6 +33,8 @@ pub(crate) struct RedisSocket<I: Io> {
     pub(crate) blocked_since: Option<Time>,
     /// When the gate ended its output with [`RedisSocket::half_close`].
     pub(crate) half_closed_at: Option<Time>,
+    /// When [`RedisSocket::discard_input`] last found input.
+    pub(crate) discarded_at: Time,
 }
 
 impl<I: Io> RedisSocket<I> {
@@ -48,6 +50,7 @@ impl<I: Io> RedisSocket<I> {
             connected_at: now,
             blocked_since: None,
             half_closed_at: None,
+            discarded_at: now,
         }
     }
 
@@ -168,9 +171,9 @@ impl<I: Io> RedisSocket<I> {
     }
 
     /// Reads once, and drops the bytes without decrypting them.
-    pub(crate) fn discard_input(&mut self, scratch: &mut [u8]) {
+    pub(crate) fn discard_input(&mut self, scratch: &mut [u8], now: Time) {
         match self.stream.read(scratch) {
-            Ok(1..) => {}
+            Ok(1..) => self.discarded_at = now,
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
             Err(error) if error.kind() == ErrorKind::WouldBlock => self.is_readable = false,
             Ok(0) | Err(_) => self.is_read_closed = true,
