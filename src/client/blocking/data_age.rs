@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use raft_model::Index;
-use raft_wire::{AdminRequest, DataAge, RejectionCode};
+use raft_wire::{AdminRequest, DataAge};
 
 use super::Client;
 use crate::{ClientError, RejectionReason};
@@ -45,14 +45,7 @@ impl Client {
                 ClientError::rejected(RejectionReason::Answer(error), Vec::new())
             })?,
             // Releases up to 0.12 don't know the request.
-            Err(ClientError::Refused(error))
-                if matches!(
-                    error.reason,
-                    RejectionReason::Node { code: RejectionCode::Unsupported, .. }
-                ) =>
-            {
-                DataAge::default()
-            }
+            Err(error) if error.is_unsupported() => DataAge::default(),
             Err(error) => return Err(error),
         };
         Ok(AgeBound { reported, requested_at })

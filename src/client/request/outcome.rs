@@ -149,6 +149,14 @@ impl ClientError {
         RejectionCause::from_rejection(*code, text)
     }
 
+    /// Whether a node has rejected the request as [`RejectionCode::Unsupported`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_unsupported(&self) -> bool {
+        let ClientError::Refused(rejected) = self else { return false };
+        matches!(rejected.reason, RejectionReason::Node { code: RejectionCode::Unsupported, .. })
+    }
+
     /// Whether the nodes have no memory for more data. Reads and deletions still work.
     #[must_use]
     pub fn is_out_of_memory(&self) -> bool {

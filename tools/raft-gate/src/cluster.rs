@@ -25,7 +25,7 @@ use raft_wire::{StatusReply, StatusRole};
 pub(crate) use self::announcer::{
     ANNOUNCE_INTERVAL, AnnouncerHandle, RosterUpdate, spawn_announcer,
 };
-pub(crate) use self::compatibility::{ETCD_LEVEL, REDIS_LEVEL, UPGRADE_HINT, is_unsupported};
+pub(crate) use self::compatibility::{ETCD_LEVEL, REDIS_LEVEL, UPGRADE_HINT};
 pub(crate) use self::health::{ClusterHealth, HealthError};
 pub(crate) use self::prober::spawn_prober;
 pub(crate) use self::sessions::close_sessions;

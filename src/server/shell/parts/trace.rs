@@ -10,7 +10,9 @@ use log::kv::Value;
 use log::{Level, Log, Record, log_enabled};
 use raft_model::events::LogEvent;
 use raft_model::log_target::{HEARTBEAT, WIRE};
-use raft_wire::{CaptureReader, DescribeFn, Frame, MessageSummary, SummaryValue, WireError};
+use raft_wire::{
+    CaptureReader, DescribeFn, Frame, FrameKind, MessageSummary, SummaryValue, WireError,
+};
 
 use crate::connections::connection::Connection;
 use crate::monitoring::event_log::EventLogger;
@@ -79,7 +81,7 @@ fn log_message<S: Read + Write>(
     summary: &MessageSummary,
 ) {
     // Followers repeat the leader hint to measure their links, which would fill an idle trace.
-    let is_periodic = summary.is_heartbeat() || summary.kind == "follows";
+    let is_periodic = summary.is_heartbeat() || summary.kind == FrameKind::Follows.name();
     let target = if is_periodic { HEARTBEAT } else { WIRE };
     if !log_enabled!(target: target, Level::Trace) {
         return;

@@ -47,11 +47,6 @@ impl ClusterInfo {
     }
 }
 
-pub(crate) fn is_unsupported(error: &ClientError) -> bool {
-    let ClientError::Refused(rejection) = error else { return false };
-    matches!(rejection.reason, RejectionReason::Node { code: RejectionCode::Unsupported, .. })
-}
-
 #[cfg(test)]
 mod tests {
     use raft_client::RejectedError;

@@ -16,7 +16,7 @@ use raft_wire::{Consistency, StatusReply};
 use super::anonymous_admin::AdminCheck;
 use super::data_loss::DataLossDetector;
 use super::health::UnreachableLeader;
-use super::{ClusterInfo, HealthError, UPGRADE_HINT, is_unsupported};
+use super::{ClusterInfo, HealthError, UPGRADE_HINT};
 use crate::audit;
 use crate::exit::ExitReason;
 
@@ -125,7 +125,7 @@ impl Prober {
         match self.client.known_users(&[]) {
             Ok(response) => self.data_loss_detector.on_probe_success(response.read_index),
             // Nodes before version 0.3 don't support users.
-            Err(error) if is_unsupported(&error) => {}
+            Err(error) if error.is_unsupported() => {}
             Err(error) => {
                 self.data_loss_detector.on_probe_error(&error);
                 return Err(error);

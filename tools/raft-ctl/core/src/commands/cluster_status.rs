@@ -6,9 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use raft_client::tls::Certificate;
-use raft_client::{
-    AttemptResult, Client, ClientError, Endpoint, NodeInfo, Options, query_each_node,
-};
+use raft_client::{Client, ClientError, Endpoint, NodeInfo, Options, query_each_node};
 use raft_model::events::HealthCode;
 use raft_model::{Index, LogTime, MemberInfo, NodeId};
 use raft_ops::config::describe_unlisted_members;
@@ -310,9 +308,7 @@ impl ClusterStatus {
         let result = &error.attempts().last()?.result;
         // Only a failed or rejected connection counts. A hung leader still accepts connections, and
         // is about to be replaced.
-        let is_unreachable =
-            matches!(result, AttemptResult::Unreachable { .. } | AttemptResult::Unwelcome(_));
-        is_unreachable.then_some(UnreachableLeader { node, follower })
+        result.is_connect_failure().then_some(UnreachableLeader { node, follower })
     }
 
     /// The status with the most recent membership: the leader's, if there is a leader.

@@ -33,7 +33,6 @@ use raft_state::kv::{MAX_COMMAND_BYTES, Response, UserQuery};
 use raft_wire::{Consistency, LARGE_REDIS_BATCH_LEVEL, RejectionCode, ReplyBody};
 
 use super::transport::{DispatcherFactory, IoContext};
-use crate::cluster::is_unsupported;
 use crate::redis::gate::{Batch, BatchKind, Gate, WorkItem};
 use crate::redis::io::{DialResult, Io};
 
@@ -339,7 +338,7 @@ impl<T: Io> Upstream<T> {
                 self.submit(Ok(ClientRequest::status()), RequestPurpose::ReadLevel, io)
             }
             // Nodes before version 0.3 don't support that read.
-            (RequestPurpose::FindLeader, Err(error)) if is_unsupported(&error) => {
+            (RequestPurpose::FindLeader, Err(error)) if error.is_unsupported() => {
                 self.submit(Ok(ClientRequest::status()), RequestPurpose::ReadLevel, io)
             }
             (RequestPurpose::ReadLevel, Ok(ReplyBody::Status(status))) => {
