@@ -368,7 +368,7 @@ impl Store {
     }
 
     /// Returns the expiry that attaches `key` to the open session `name`. Fails if that would
-    /// exceed the session's key limit.
+    /// exceed the session's key limit, or the limit of sessions with keys.
     fn session_expiry<'n>(
         &self,
         key: &[u8],
@@ -377,9 +377,11 @@ impl Store {
     ) -> Result<Expiry<'n>, CommandRejection> {
         let expiry = Expiry::WithSession(name);
         let is_newly_attached = self.expiry_index.get(key) != expiry;
-        if is_newly_attached
-            && self.expiry_index.session_key_count(name) >= context.common.max_session_keys(name)
-        {
+        let has_room = || {
+            self.expiry_index.session_key_count(name) < context.common.max_session_keys(name)
+                && context.common.may_own_keys(name)
+        };
+        if is_newly_attached && !has_room() {
             return Err(CommandRejection::TooManyKeys);
         }
         Ok(expiry)

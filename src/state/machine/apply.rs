@@ -477,18 +477,15 @@ impl<M: RawMachine> ReplicatedState<M> {
     #[inline(always)]
     fn end_and_evict_sessions(&mut self) {
         self.notify_ended_sessions();
-        // This must precede the eviction, which prefers sessions without keys.
+        // This must precede the eviction, which spares sessions with keys.
         self.update_session_keys();
         let step_limit = self.last_apply_steps + MAX_REMOVED_PER_ENTRY;
         let max_sessions = u64::from(self.settings.max_sessions);
         while self.sessions.len() > max_sessions
             && self.last_apply_steps < step_limit
-            && self.evictable_session_count() > max_sessions
+            && let Some(name) = self.excess_session(self.applied.index).cloned()
         {
-            // The current entry's session is never evicted.
-            let current_index = self.applied.index;
-            let exempts_leases = self.exempts_leases();
-            self.common.sessions.evict_one(current_index, exempts_leases);
+            self.common.sessions.evict(&name);
             self.notify_ended_sessions();
         }
     }

@@ -24,11 +24,12 @@ use super::fields::read_bounded_u8;
 /// - Level 10 adds restored clusters that continue at a later index than their backup.
 /// - Level 11 adds the dates of entries.
 /// - Level 12 adds the nonce with which a client opens a session for itself alone.
-pub const FEATURE_LEVEL: u32 = 12;
+/// - Level 13 adds separate limits for sessions with keys, other open sessions, and closed ones.
+pub const FEATURE_LEVEL: u32 = 13;
 
 /// The first version of this program that supports [`FEATURE_LEVEL`]. A node that doesn't support the
 /// level names this version when it stops.
-pub const FEATURE_LEVEL_SINCE: &str = "0.12.0";
+pub const FEATURE_LEVEL_SINCE: &str = "0.13.0";
 
 /// Returns the first version that supports `level`, which must be from 1 to [`FEATURE_LEVEL`].
 pub const fn min_version_for_level(level: u32) -> &'static str {
@@ -44,6 +45,7 @@ pub const fn min_version_for_level(level: u32) -> &'static str {
         "0.8.0",
         "0.9.0",
         "0.10.0",
+        "0.12.0",
         FEATURE_LEVEL_SINCE,
     ];
     VERSION_BY_LEVEL[level as usize - 1]

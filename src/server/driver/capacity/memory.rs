@@ -505,7 +505,7 @@ impl CapacityTracker {
 /// The total size of the keys, values and leases.
 fn data_size(replica: &Replica) -> u64 {
     let usage = replica.machine().usage();
-    usage.bytes + usage.overhead_bytes + replica.common_state().lease_memory_usage()
+    usage.bytes + usage.overhead_bytes + replica.common_state().pinned_session_bytes()
 }
 
 /// The estimated memory of a node that holds `bytes` of data.

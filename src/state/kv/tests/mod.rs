@@ -22,6 +22,7 @@ mod put_with_session;
 mod queries;
 mod ranges;
 mod reference_model;
+mod session_budgets;
 mod session_nonces;
 mod session_owners;
 mod snapshots;

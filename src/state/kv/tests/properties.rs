@@ -183,7 +183,7 @@ pub(super) fn arb_steps() -> impl Strategy<Value = Vec<TestStep>> {
         12 => arb_command().prop_map(TestStep::Command),
         8 => (1..12_usize).prop_map(TestStep::Retry),
         1 => arb_settings().prop_map(TestStep::Settings),
-        1 => (4..9_u32).prop_map(TestStep::RaiseLevel),
+        1 => prop_oneof![3 => 4..9_u32, 1 => 12..14_u32].prop_map(TestStep::RaiseLevel),
         4 => (0..3_u64).prop_map(TestStep::AdvanceTime),
     ];
     let steps = prop_oneof![12 => step.prop_map(|step| vec![step]), 1 => arb_pipeline()];

@@ -329,17 +329,33 @@ impl ReferenceModel {
         self.sessions.retain(|session| !should_evict(session));
     }
 
+    fn has_keys(&self, session: &ModelSession) -> bool {
+        let attached = ModelExpiry::Session(session.name.clone());
+        self.expiries.values().any(|expiry| *expiry == attached)
+    }
+
     fn evict_excess_sessions(&mut self) {
-        while self.evictable_sessions().count() > self.settings.max_sessions as usize {
+        if self.feature_level < 13 {
+            return self.evict_excess_among(|_, _| true);
+        }
+        self.evict_excess_among(|model, session| !session.is_closed && !model.has_keys(session));
+        self.evict_excess_among(|_, session| session.is_closed);
+    }
+
+    fn evict_excess_among(&mut self, shares_limit: fn(&Self, &ModelSession) -> bool) {
+        loop {
+            let group = Vec::from_iter(
+                self.evictable_sessions().filter(|session| shares_limit(self, session)),
+            );
+            if group.len() <= self.settings.max_sessions as usize {
+                return;
+            }
             // The current entry's session is evicted last, and sessions with keys after those
             // without.
             let eviction_order = |session: &&ModelSession| {
-                let is_attached = |expiry: &ModelExpiry| matches!(expiry, ModelExpiry::Session(name) if *name == session.name);
-                let has_keys = self.expiries.values().any(is_attached);
-                (session.active_index == self.index, has_keys, session.active_index)
+                (session.active_index == self.index, self.has_keys(session), session.active_index)
             };
-            let victim_index =
-                self.evictable_sessions().min_by_key(eviction_order).unwrap().active_index;
+            let victim_index = group.into_iter().min_by_key(eviction_order).unwrap().active_index;
             self.evict_sessions_if(|session| session.active_index == victim_index);
         }
     }

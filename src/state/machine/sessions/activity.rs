@@ -7,14 +7,14 @@
 use raft_model::{Index, LogTime};
 
 use super::lease::is_lease;
+use super::table::CLOSED_SEQ;
 use crate::machine::key::Key;
 use crate::machine::snapshot::SessionRecord;
 use crate::machine::tree::{Tree, TreeValue};
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ActivityIndex {
-    /// Sessions with and without keys are queued separately, because sessions with keys are evicted
-    /// last.
+    /// Sessions with and without keys are queued separately, because their eviction rules differ.
     without_keys: ClassQueues,
     with_keys: ClassQueues,
 }
@@ -27,7 +27,7 @@ type ClassQueues = [LruQueue; SessionClass::ALL.len()];
 type LruQueue = Tree<Index, LastActivity>;
 
 #[derive(Clone, Debug)]
-struct LastActivity {
+pub(super) struct LastActivity {
     time: LogTime,
     name: Key,
 }
@@ -36,19 +36,27 @@ impl TreeValue for LastActivity {}
 
 /// Determines which expiry and eviction rules apply to a session.
 #[derive(Clone, Copy)]
-enum SessionClass {
-    /// A session that doesn't implement an etcd [lease](super::lease).
+pub(super) enum SessionClass {
+    /// An open session that doesn't implement an etcd [lease](super::lease).
     Ordinary,
     LeaseWithoutTimeout,
     LeaseWithTimeout,
+    /// A tombstone.
+    Closed,
 }
 
 impl SessionClass {
-    const ALL: [SessionClass; 3] =
-        [SessionClass::Ordinary, SessionClass::LeaseWithoutTimeout, SessionClass::LeaseWithTimeout];
+    const ALL: [SessionClass; 4] = [
+        SessionClass::Ordinary,
+        SessionClass::LeaseWithoutTimeout,
+        SessionClass::LeaseWithTimeout,
+        SessionClass::Closed,
+    ];
 
     fn from_record(session: &SessionRecord<'_>) -> SessionClass {
-        if !is_lease(session.name, session.lowest_seq) {
+        if session.lowest_seq == CLOSED_SEQ {
+            SessionClass::Closed
+        } else if !is_lease(session.name, session.lowest_seq) {
             SessionClass::Ordinary
         } else if session.timeout.is_none() {
             SessionClass::LeaseWithoutTimeout
@@ -97,7 +105,7 @@ impl ActivityIndex {
     /// isn't subject to it.
     pub(crate) fn least_recently_active(&self, has_lease_limits: bool) -> Option<(LogTime, &Key)> {
         let classes: &[SessionClass] = if has_lease_limits {
-            &[SessionClass::Ordinary, SessionClass::LeaseWithoutTimeout]
+            &[SessionClass::Ordinary, SessionClass::LeaseWithoutTimeout, SessionClass::Closed]
         } else {
             &SessionClass::ALL
         };
@@ -106,16 +114,25 @@ impl ActivityIndex {
         Some((activity.time, &activity.name))
     }
 
-    /// Returns the session to evict when there are too many: the least recently active one,
+    /// The least recently active session of a class that has no keys, if more than `limit` have none.
+    pub(super) fn first_if_more_than(&self, class: SessionClass, limit: u64) -> Option<&Key> {
+        let queue = self.queue(false, class);
+        queue.first().filter(|_| queue.len() as u64 > limit).map(|(_, activity)| &activity.name)
+    }
+
+    /// Returns the session to evict if all share one limit: the least recently active one,
     /// preferring sessions without keys. Never returns the session of the current entry,
     /// nor a lease if `exempt_leases` is set.
-    pub(crate) fn next_to_evict(
+    pub(super) fn next_to_evict(
         &self,
         is_current: impl Fn(&Key) -> bool,
         exempt_leases: bool,
     ) -> Option<&Key> {
-        let classes: &[SessionClass] =
-            if exempt_leases { &[SessionClass::Ordinary] } else { &SessionClass::ALL };
+        let classes: &[SessionClass] = if exempt_leases {
+            &[SessionClass::Ordinary, SessionClass::Closed]
+        } else {
+            &SessionClass::ALL
+        };
         [&self.without_keys, &self.with_keys].into_iter().find_map(|queues| {
             let heads = classes.iter().filter_map(|class| queues[*class as usize].first());
             let candidates = heads.filter(|(_, activity)| !is_current(&activity.name));
@@ -131,6 +148,10 @@ impl ActivityIndex {
             activities.map(|(index, activity)| (*index, activity.time)).collect();
         times.sort_unstable();
         times.is_sorted_by_key(|(_, time)| *time)
+    }
+
+    pub(super) const fn queue(&self, has_keys: bool, class: SessionClass) -> &LruQueue {
+        &(if has_keys { &self.with_keys } else { &self.without_keys })[class as usize]
     }
 
     /// The queues of these classes, with and without keys.

@@ -1,7 +1,7 @@
 //! Leases: the sessions that the gate opens to implement etcd leases.
 //!
-//! etcd clients rely on a lease for its full TTL. So unlike other sessions, a lease is never
-//! evicted for capacity; new leases are rejected instead. All nodes must make the same decisions,
+//! etcd clients rely on a lease for its full TTL. So a lease is never evicted for capacity, even
+//! if it has no keys; new leases are rejected instead. All nodes must make the same decisions,
 //! so each rule is tied to a feature level.
 
 use std::time::Duration;
@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 
 use super::MAX_SESSION_KEYS;
+use super::budgets::PINNED_LIMIT_FACTOR;
 use super::rejection::CommandRejection;
 use super::state::SessionState;
 use super::table::{CLOSED_SEQ, EntryStamp, OpenMode, SessionLookup};
@@ -28,12 +29,6 @@ pub(crate) const MAX_LEASE_TIMEOUT: Duration = Duration::from_secs(9_000_000_000
 
 /// The maximum number of keys per lease. A single entry deletes them all.
 const MAX_LEASE_KEYS: u32 = 1 << 17;
-
-/// The lease limit as a multiple of the session limit.
-const LEASE_LIMIT_FACTOR: u64 = 16;
-
-/// The memory usage of a lease, including a minimal key index but not the keys themselves.
-const LEASE_MEMORY_BYTES: u64 = 768;
 
 /// The name prefix that identifies a session as a lease.
 pub const LEASE_PREFIX: &[u8] = b"etcd-lease-";
@@ -116,21 +111,9 @@ impl CommonState {
         Some(command)
     }
 
-    /// The memory usage of all leases, excluding their keys.
-    pub fn lease_memory_usage(&self) -> u64 {
-        self.sessions.activity.lease_count() * LEASE_MEMORY_BYTES
-    }
-
     /// Whether leases are exempt from eviction.
     pub(crate) const fn exempts_leases(&self) -> bool {
         self.feature_level >= LEASES_FEATURE_LEVEL
-    }
-
-    /// The number of sessions that can be evicted for capacity.
-    pub(crate) fn evictable_session_count(&self) -> u64 {
-        let exempt_count =
-            if self.exempts_leases() { self.sessions.activity.lease_count() } else { 0 };
-        self.sessions.len() - exempt_count
     }
 
     /// Returns the rejection for a command that would replace an open lease or exceed the lease
@@ -155,7 +138,7 @@ impl CommonState {
         if !self.exempts_leases() || !id.name.starts_with(LEASE_PREFIX) {
             return None;
         }
-        let factor = if self.has_lease_limits() { LEASE_LIMIT_FACTOR } else { 1 };
+        let factor = if self.has_lease_limits() { PINNED_LIMIT_FACTOR } else { 1 };
         let max_leases = factor * u64::from(self.settings.max_sessions);
         let is_full = self.sessions.activity.lease_count() >= max_leases;
         match self.sessions.look_up(id, OpenMode::IfFree, now) {

@@ -1,6 +1,7 @@
 //! Client sessions, which deduplicate retries so that each command takes effect exactly once.
 
 mod activity;
+mod budgets;
 pub(super) mod hash;
 mod lease;
 mod query;

@@ -13,12 +13,13 @@ pub enum CommandRejection {
     /// The result doesn't fit into 64 bits.
     #[error("the result doesn't fit into 64 bits; nothing was changed")]
     Overflow,
-    /// The session already has the maximum number of keys. Also returned for a new etcd lease (a
-    /// session whose name starts with `etcd-lease-`) if the lease limit is reached, and for a
-    /// transaction whose ranges contain millions of keys that have just expired.
+    /// The session already has the maximum number of keys. Also returned for a session's first key
+    /// if too many sessions have keys, for a new etcd lease (a session whose name starts with
+    /// `etcd-lease-`) if the lease limit is reached, and for a transaction whose
+    /// ranges contain millions of keys that have just expired.
     #[error(
-        "the session already has {MAX_SESSION_KEYS} keys, the maximum (or a range has millions \
-         that have just expired); nothing was changed"
+        "the session already has {MAX_SESSION_KEYS} keys, the maximum (or too many sessions have \
+         keys, or a range has millions that have just expired); nothing was changed"
     )]
     TooManyKeys,
     /// The session is unknown: it was closed, expired, was evicted, or was never opened. An earlier

@@ -161,7 +161,7 @@ impl SessionTable {
     }
 
     /// Closes a session, so that none of its commands takes effect and it can't be reopened. It
-    /// stays in the table as a tombstone until it expires or is evicted like any other session.
+    /// stays in the table as a tombstone until it expires or is evicted.
     /// Removing it and raising `eviction_watermark` immediately would reject clients that are about
     /// to open a session with a slightly earlier time.
     pub(crate) fn close(
@@ -231,14 +231,14 @@ impl SessionTable {
         std::mem::replace(&mut self.removal_steps, 0)
     }
 
-    /// Evicts the least recently active session, preferring sessions without keys. The session of
-    /// the entry at `current_index` is never evicted, so there must be another.
-    pub(crate) fn evict_one(&mut self, current_index: Index, exempt_leases: bool) {
-        let is_current = |name: &Key| {
-            self.by_name.get(name.as_bytes()).expect(INDEXES_IN_SYNC).active_index == current_index
-        };
-        let name = self.activity.next_to_evict(is_current, exempt_leases).cloned();
-        self.evict(&name.expect("an evictable session exists"));
+    /// Whether the entry at `index` was the last one of a session, which must exist.
+    pub(super) fn is_active_at(&self, name: &Key, index: Index) -> bool {
+        self.by_name.get(name.as_bytes()).expect(INDEXES_IN_SYNC).active_index == index
+    }
+
+    /// Whether the named session had attached keys after the previous command.
+    pub(super) fn has_keys(&self, name: &[u8]) -> bool {
+        self.by_name.get(name).is_some_and(|session| session.has_keys)
     }
 
     /// Records whether the named session has attached keys. Does nothing if it doesn't exist.
@@ -483,7 +483,7 @@ impl SessionTable {
     }
 
     /// Removes a session, and raises the eviction watermark so that the session can't be reopened.
-    fn evict(&mut self, name: &Key) {
+    pub(crate) fn evict(&mut self, name: &Key) {
         let session = self.remove(name.as_bytes()).expect(INDEXES_IN_SYNC);
         self.eviction_watermark = self.eviction_watermark.max(session.opened_at);
     }
