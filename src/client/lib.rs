@@ -21,6 +21,8 @@ mod clock;
 pub mod compat;
 mod connection;
 mod dispatcher;
+#[doc(hidden)]
+pub mod keeper;
 mod lock_queue;
 mod options;
 mod request;

@@ -3,12 +3,10 @@
 //! waiter holds the lock.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use raft_model::Index;
-use raft_state::kv::{
-    CommandRejection, Comparand, CompareOp, Condition, Query, Scan, Settings, TransactionBuilder,
-};
+use raft_model::{Index, Time};
+use raft_state::kv::{CommandRejection, Query, Scan, Settings};
 use raft_wire::{Consistency, ReplyBody};
 
 use crate::blocking::sessions::extract_session_state;
@@ -27,7 +25,7 @@ const WAITER_ID_DIGITS: usize = 16;
 const MAX_CANDIDATES: usize = 32;
 
 /// The keys of one lock.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct LockQueue {
     prefix: Vec<u8>,
 }
@@ -38,35 +36,25 @@ impl LockQueue {
     }
 
     /// Returns the key and the session name for a new waiter.
-    pub(crate) fn new_waiter(&self) -> (Vec<u8>, Vec<u8>) {
-        let id = format!("{:0WAITER_ID_DIGITS$x}", rand::random::<u64>());
+    pub(crate) fn new_waiter(&self, random: u64) -> (Vec<u8>, Vec<u8>) {
+        let id = format!("{random:0WAITER_ID_DIGITS$x}");
         let key = [&self.prefix[..], id.as_bytes()].concat();
         let session = self.session_name(&key).expect("the key is well-formed").to_vec();
         (key, session)
     }
 
-    /// Starts a search for the waiter just ahead of the one with the token `before`, or else for the
-    /// holder.
-    pub(crate) fn search(
-        &self,
-        before: Option<Index>,
-        consistency: Consistency,
-    ) -> WaiterSearch<'_> {
-        WaiterSearch {
-            queue: self,
-            before,
-            consistency,
-            is_queued: false,
-            cursor: Some(Vec::new()),
-            read_index: None,
-            candidates: BTreeMap::new(),
-            skipped_distance: 0,
-        }
+    pub(crate) fn prefix(&self) -> &[u8] {
+        &self.prefix
+    }
+
+    /// The scan of the queue's keys from `cursor` on.
+    pub(crate) fn scan<'a>(&'a self, cursor: &'a [u8]) -> Scan<'a> {
+        Scan { prefix: &self.prefix, from: cursor, ..Scan::ALL }
     }
 
     /// Returns the name of the waiter's session, which has the same id as its key. Returns `None` if
     /// `key` isn't a well-formed waiter key.
-    fn session_name<'a>(&self, key: &'a [u8]) -> Option<&'a [u8]> {
+    pub(crate) fn session_name<'a>(&self, key: &'a [u8]) -> Option<&'a [u8]> {
         let id = key.strip_prefix(&self.prefix[..])?;
         let is_hex_digit = |byte: &u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
         let is_well_formed = id.len() == WAITER_ID_DIGITS && id.iter().all(is_hex_digit);
@@ -75,90 +63,75 @@ impl LockQueue {
     }
 }
 
-/// The result of a [`WaiterSearch`].
-pub(crate) struct NearestWaiter {
-    pub(crate) record: Option<Record>,
-    /// The index at which the queue was read.
-    pub(crate) read_index: Index,
-}
-
-/// Scans the queue, and then checks the sessions of the nearest keys until one is open. Waiters may
+/// Scans a queue, and then checks the sessions of the oldest keys until one is open. Waiters may
 /// come and go between pages, but a new one is always ordered after all existing ones.
-pub(crate) struct WaiterSearch<'a> {
-    queue: &'a LockQueue,
-    before: Option<Index>,
+pub(crate) struct HolderSearch {
+    queue: LockQueue,
     consistency: Consistency,
-    /// Whether the waiter `before` was found.
-    is_queued: bool,
     /// The start of the next page. `None` while the candidates are checked.
     cursor: Option<Vec<u8>>,
-    /// The read index of the scan's first page.
-    read_index: Option<Index>,
-    /// Keyed by distance, which is unique because each waiter was written by a different entry.
-    candidates: BTreeMap<u64, Record>,
-    /// The candidates up to this distance have turned out not to be waiters.
-    skipped_distance: u64,
+    candidates: BTreeMap<Index, Record>,
+    /// The keys written up to this entry have turned out not to be waiters.
+    skipped_through: Index,
 }
 
-impl WaiterSearch<'_> {
-    pub(crate) fn next_request(&self) -> Result<ClientRequest, ClientError> {
-        if let Some(from) = &self.cursor {
-            let scan = Scan { prefix: &self.queue.prefix, from, ..Scan::ALL };
-            return ClientRequest::query(&Query::Scan(scan), self.consistency);
+impl HolderSearch {
+    pub(crate) fn new(name: &[u8], consistency: Consistency) -> HolderSearch {
+        HolderSearch {
+            queue: LockQueue::new(name),
+            consistency,
+            cursor: Some(Vec::new()),
+            candidates: BTreeMap::new(),
+            skipped_through: Index::ZERO,
         }
-        let nearest = self.candidates.values().next();
-        let session = nearest.and_then(|record| self.queue.session_name(&record.key));
+    }
+
+    pub(crate) fn next_request(&self) -> Result<ClientRequest, ClientError> {
+        if let Some(cursor) = &self.cursor {
+            return ClientRequest::query(&Query::Scan(self.queue.scan(cursor)), self.consistency);
+        }
+        let oldest = self.candidates.values().next();
+        let session = oldest.and_then(|record| self.queue.session_name(&record.key));
         session_state_request(session.expect("a candidate remains"), self.consistency)
     }
 
-    /// Returns `None` if another request is needed. Fails if the waiter `before` is gone.
+    /// Returns `None` if another request is needed, and otherwise the holder, if there is one.
     pub(crate) fn handle_reply(
         &mut self,
         reply: ReplyBody,
-    ) -> Result<Option<NearestWaiter>, ClientError> {
+    ) -> Result<Option<Option<Record>>, ClientError> {
         if self.cursor.is_some() {
-            self.add_page(ReadResponse::decode(reply, response_decoder(Page::from_response))?);
-            let is_empty = self.cursor.is_none() && self.candidates.is_empty();
-            return is_empty.then(|| self.finish(None)).transpose();
+            self.add_page(
+                ReadResponse::decode(reply, response_decoder(Page::from_response))?.answer,
+            );
+            return Ok((self.cursor.is_none() && self.candidates.is_empty()).then_some(None));
         }
         let session = ReadResponse::decode(reply, response_decoder(extract_session_state))?.answer;
-        let (distance, record) = self.candidates.pop_first().expect("a candidate was checked");
+        let (index, record) = self.candidates.pop_first().expect("a candidate was checked");
         if session.is_some_and(|state| !state.is_closed()) {
-            return self.finish(Some(record)).map(Some);
+            return Ok(Some(Some(record)));
         }
         // The key only looks like a waiter, for example because it was imported, or the waiter has
         // left in the meantime.
-        self.skipped_distance = distance;
+        self.skipped_through = index;
         if self.candidates.is_empty() {
-            (self.cursor, self.read_index) = (Some(Vec::new()), None);
+            self.cursor = Some(Vec::new());
         }
         Ok(None)
     }
 
-    fn add_page(&mut self, page: ReadResponse<Page>) {
-        self.read_index.get_or_insert(page.read_index);
-        self.cursor = page.answer.cursor;
-        for record in page.answer.records {
-            if self.queue.session_name(&record.key).is_none() {
-                continue;
-            }
-            let index = record.mod_index;
-            self.is_queued |= self.before == Some(index);
-            let distance = self.before.map_or(index.0, |token| token.0.saturating_sub(index.0));
-            if distance > self.skipped_distance {
-                self.candidates.insert(distance, record);
+    fn add_page(&mut self, page: Page) {
+        self.cursor = page.cursor;
+        for record in page.records {
+            if record.mod_index > self.skipped_through
+                && self.queue.session_name(&record.key).is_some()
+            {
+                self.candidates.insert(record.mod_index, record);
             }
             if self.candidates.len() > MAX_CANDIDATES {
                 self.candidates.pop_last();
             }
         }
-    }
-
-    fn finish(&self, record: Option<Record>) -> Result<NearestWaiter, ClientError> {
-        if self.before.is_some() && !self.is_queued {
-            return Err(lock_lost_error());
-        }
-        Ok(NearestWaiter { record, read_index: self.read_index.expect("a page was read") })
     }
 }
 
@@ -174,23 +147,14 @@ impl KeyTtl {
 
     /// Until when the key certainly exists after a write that was sent at `sent_at`. A tenth of the
     /// TTL allows for clock drift.
-    pub(crate) fn alive_until(self, sent_at: Instant) -> Instant {
+    pub(crate) fn alive_until(self, sent_at: Time) -> Time {
         sent_at + self.0 * 9 / 10
     }
 
-    /// The time until the renewal, which is due after a third of the guaranteed time.
-    pub(crate) fn until_renewal(self, alive_until: Instant) -> Duration {
-        alive_until.saturating_duration_since(Instant::now()).saturating_sub(self.0 * 6 / 10)
+    /// A renewal is due after a third of the guaranteed time.
+    pub(crate) fn renewal_due_at(self, alive_until: Time) -> Time {
+        Time::ZERO + alive_until.since(Time::ZERO + self.0 * 6 / 10)
     }
-}
-
-/// Builds the transaction that renews a key. Any command in a session keeps it alive. This one also
-/// checks that the key hasn't changed since the entry `written_at`.
-pub(crate) fn renewal(key: &[u8], written_at: Index) -> TransactionBuilder {
-    let mut builder = TransactionBuilder::default();
-    let operand = Comparand::ModIndex(written_at);
-    builder.require(&Condition { key, sign: CompareOp::Equal, operand });
-    builder
 }
 
 /// The error for a waiter that no longer exists.

@@ -239,8 +239,8 @@ impl From<kv::PageItem<'_>> for Record {
 pub struct WatchBatch {
     /// The changes, in log order.
     pub events: Vec<KeyEvent>,
-    /// All changes up to and including this entry have been reported. If the next entry has too
-    /// many changes for one reply, `events` ends with a prefix of them.
+    /// All changes up to and including this entry have been reported. The changes of one entry,
+    /// such as a transaction, are always in the same batch.
     pub through: Index,
 }
 

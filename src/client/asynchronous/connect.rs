@@ -2,21 +2,18 @@
 
 use std::path::Path;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
-use raft_model::Time;
+use raft_model::{NodeId, Time};
 use raft_wire::ReplyBody;
 use tokio::runtime::Handle;
 
 use super::sequence_window::SequenceWindow;
 use super::{AsyncClient, ClientInner, ClientMode, MakeRequest};
+use crate::dispatcher::MEMBERS_REFRESH_INTERVAL;
 use crate::session::managed::{self, SessionFreshness};
 use crate::session::reopen::{ReopenState, SessionDependency, is_orphaned_write};
 use crate::setup::load_setup;
-use crate::{ClientError, ClientRequest, ClientSetup, IntoClientSetup, RejectionReason};
-
-/// How often a client pings, so that it learns of new members even while it is idle.
-const PING_INTERVAL: Duration = Duration::from_secs(5);
+use crate::{ClientError, ClientRequest, ClientSetup, IntoClientSetup};
 
 impl AsyncClient {
     /// Connects to a cluster, given as `"a:3111,b:3111,c:3111"` or as [`Options`](crate::Options).
@@ -34,7 +31,7 @@ impl AsyncClient {
     pub async fn connect(nodes: impl IntoClientSetup) -> Result<AsyncClient, ClientError> {
         let client = AsyncClient::managed(nodes.into_client_setup()?);
         let deadline = client.deadline();
-        for request in ClientRequest::first_contact(client.options().consistency)? {
+        for request in ClientRequest::first_contact(client.options().consistency) {
             client.execute_with_deadline(request, deadline).await?;
         }
         Ok(client)
@@ -44,7 +41,13 @@ impl AsyncClient {
     #[doc(hidden)]
     #[must_use]
     pub fn managed(setup: ClientSetup) -> AsyncClient {
-        AsyncClient::spawn(setup, ClientMode::Managed, Handle::current())
+        AsyncClient::managed_at(setup, None)
+    }
+
+    /// Like [`AsyncClient::managed`], but tries the node `preferred` first.
+    #[doc(hidden)]
+    pub fn managed_at(setup: ClientSetup, preferred: Option<NodeId>) -> AsyncClient {
+        AsyncClient::spawn(&setup, ClientMode::Managed, preferred, Handle::current())
     }
 
     /// Like [`AsyncClient::connect`], with the nodes, the `ClusterId` and the TLS settings of a
@@ -109,21 +112,18 @@ impl AsyncClient {
             *window.freshness() = SessionFreshness::opened_at(now);
             Ok(Arc::clone(slot.insert(window)))
         });
-        opening.await.unwrap_or_else(|_| Err(runtime_stopped_error()))
+        opening.await.unwrap_or_else(|_| Err(ClientError::client_stopped()))
     }
 }
 
-/// The error of a call that had no effect, because the client's runtime has shut down.
-pub(super) fn runtime_stopped_error() -> ClientError {
-    ClientError::rejected(RejectionReason::CannotConnect, Vec::new())
-}
-
-/// Pings until the client is dropped. The dispatcher asks for the members along with each ping.
-pub(super) async fn ping_periodically(inner: Weak<ClientInner>) {
+/// Reads until the client is dropped, so that its dispatcher asks for the members even while the
+/// application is idle. Unlike a ping, a read makes it leave a node that has been removed.
+pub(super) async fn read_periodically(inner: Weak<ClientInner>) {
     loop {
-        tokio::time::sleep(PING_INTERVAL).await;
+        tokio::time::sleep(MEMBERS_REFRESH_INTERVAL).await;
         let Some(inner) = inner.upgrade() else { return };
+        let request = ClientRequest::probe_read(inner.setup.options.consistency);
         // The application's own calls report an outage.
-        let _ = AsyncClient { inner, one_write: None }.execute(ClientRequest::ping()).await;
+        let _ = AsyncClient { inner, one_write: None }.execute(request).await;
     }
 }

@@ -2,15 +2,9 @@
 
 use std::time::Duration;
 
-use raft_model::Index;
-use raft_state::kv::KeyRange;
-use raft_wire::Consistency;
-use tokio::time::timeout;
-
-use super::watch_feed::WatchFeed;
 use super::{AsyncClient, KeyGuard};
-use crate::lock_queue::{KeyTtl, LockQueue, NearestWaiter, lock_lost_error};
-use crate::{ClientError, WatchError};
+use crate::lock_queue::HolderSearch;
+use crate::{ClientError, Record};
 
 /// A lock that is held. It renews itself, and is released when dropped. See [`AsyncClient::lock`].
 ///
@@ -27,7 +21,36 @@ impl LockGuard {
     /// The fencing token. It is higher than the tokens of all earlier holders.
     #[must_use]
     pub const fn token(&self) -> u64 {
-        self.key.written_at.0
+        self.key.handle.written_at().0
+    }
+
+    /// The holder's key in the lock's queue. It exists, with the [token](LockGuard::token) as its
+    /// modification index, until the lock is released or lost. So a transaction can require that:
+    ///
+    /// ```
+    /// # use raft_test_cluster::lone_node;
+    /// # use std::time::Duration;
+    /// # use raft_node::client::AsyncClient;
+    /// # use raft_node::kv::{Action, Comparand, CompareOp, Condition, Operation, TransactionBuilder};
+    /// # use raft_node::model::Index;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let client = AsyncClient::connect(lone_node::start().0.to_string()).await?;
+    /// # let lock = client.lock("report", "web-1", Duration::from_secs(60)).await?;
+    /// let mut builder = TransactionBuilder::default();
+    /// let operand = Comparand::ModIndex(Index(lock.token()));
+    /// builder.require(&Condition { key: lock.key(), sign: CompareOp::Equal, operand });
+    /// builder.then_do(&Action::Change(Operation::Put { key: b"report", value: b"done" }));
+    /// let was_held = client.transact(&builder.transaction()?).await?.answer.matched;
+    /// # assert!(was_held);
+    /// # lock.release().await?;
+    /// # assert!(!client.transact(&builder.transaction()?).await?.answer.matched);
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn key(&self) -> &[u8] {
+        self.key.handle.key()
     }
 
     /// Whether the lock is known to be lost, as for [`KeyGuard::is_lost`].
@@ -46,7 +69,7 @@ impl LockGuard {
     ///
     /// # Errors
     ///
-    /// If it didn't in time. The lock then stays taken until its TTL ends.
+    /// If it didn't in time. The client then keeps trying in the background.
     pub async fn release(self) -> Result<(), ClientError> {
         self.key.release().await
     }
@@ -55,7 +78,7 @@ impl LockGuard {
 impl AsyncClient {
     /// Waits in line for the lock `name`, however long that takes. Cancel the future to give up.
     ///
-    /// Other clients can read `value` with [`holder`](crate::holder); in an election, it could be
+    /// Other clients can read `value` with [`AsyncClient::holder`]; in an election, it could be
     /// the candidate's name. If the process dies or is cut off, the next in line gets the lock after
     /// `ttl`, which must be at least a second and is capped at an hour.
     ///
@@ -69,8 +92,9 @@ impl AsyncClient {
     /// # let client = AsyncClient::connect(lone_node::start().0.to_string()).await?;
     /// let lock = client.lock("report", "web-1", Duration::from_secs(10)).await?;
     /// tokio::select! {
-    ///     () = write_report(lock.token()) => {}
+    ///     biased;
     ///     () = lock.lost() => return Err("the lock was lost".into()),
+    ///     () = write_report(lock.token()) => {}
     /// }
     /// lock.release().await?;
     /// # Ok(())
@@ -80,55 +104,36 @@ impl AsyncClient {
     /// # Errors
     ///
     /// If the cluster is unavailable, or the place in line was lost
-    /// ([`ClientError::is_session_ended`]). The client then leaves the line.
+    /// ([`ClientError::is_session_ended`]). The client then leaves the line as soon as it can.
     pub async fn lock(
         &self,
         name: impl AsRef<[u8]>,
         value: impl AsRef<[u8]>,
         ttl: Duration,
     ) -> Result<LockGuard, ClientError> {
-        let (queue, ttl) = (LockQueue::new(name.as_ref()), KeyTtl::new(ttl));
-        let ((key, session), value) = (queue.new_waiter(), value.as_ref().to_vec());
-        let key = self.start_keeper(session, key, value, ttl).await?;
-        tokio::select! {
-            () = key.lost() => {}
-            result = self.wait_for_turn(&queue, key.written_at, ttl) => result?,
-        }
-        if key.is_lost() { Err(lock_lost_error()) } else { Ok(LockGuard { key }) }
+        let handle = self.inner.keeper.lock(name.as_ref(), value.as_ref(), ttl).await?;
+        Ok(LockGuard { key: KeyGuard::new(handle, self) })
     }
 
-    async fn wait_for_turn(
+    /// Like [`AsyncClient::lock`], but returns `None` if the lock is held or has other waiters.
+    pub async fn try_lock(
         &self,
-        queue: &LockQueue,
-        token: Index,
-        ttl: KeyTtl,
-    ) -> Result<(), ClientError> {
-        loop {
-            let NearestWaiter { record, read_index } = self.find_predecessor(queue, token).await?;
-            let Some(predecessor) = record else { return Ok(()) };
-            let keys = KeyRange::key(&predecessor.key);
-            let change = async {
-                WatchFeed::open(self, &keys, Some(read_index.next())).await?.next_batch().await
-            };
-            // If the key's expiry was changed, it outlives its session, and no watch reports that the
-            // waiter is gone. So the queue is read again after a while.
-            if let Ok(Err(WatchError::Failed(error))) = timeout(ttl.0, change).await {
-                return Err(error);
-            }
-        }
+        name: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        ttl: Duration,
+    ) -> Result<Option<LockGuard>, ClientError> {
+        let handle = self.inner.keeper.try_lock(name.as_ref(), value.as_ref(), ttl).await?;
+        Ok(handle.map(|handle| LockGuard { key: KeyGuard::new(handle, self) }))
     }
 
-    async fn find_predecessor(
-        &self,
-        queue: &LockQueue,
-        token: Index,
-    ) -> Result<NearestWaiter, ClientError> {
-        let mut search = queue.search(Some(token), Consistency::Linearizable);
+    /// Reads the holder of the lock `name`, as [`holder`](crate::holder) does.
+    pub async fn holder(&self, name: impl AsRef<[u8]>) -> Result<Option<Record>, ClientError> {
+        let mut search = HolderSearch::new(name.as_ref(), self.options().consistency);
         let deadline = self.deadline();
         loop {
             let reply = self.execute_with_deadline(search.next_request()?, deadline).await?;
-            if let Some(nearest) = search.handle_reply(reply)? {
-                return Ok(nearest);
+            if let Some(holder) = search.handle_reply(reply)? {
+                return Ok(holder);
             }
         }
     }

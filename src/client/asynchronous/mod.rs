@@ -11,6 +11,7 @@
 
 mod connect;
 mod custom_machine;
+mod keeper_tasks;
 mod key_guard;
 mod lock;
 mod one_write;
@@ -24,7 +25,7 @@ mod watch_feed;
 
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -39,7 +40,8 @@ use raft_wire::ReplyBody;
 use tokio::runtime::Handle;
 use tokio::sync::{RwLock, mpsc, oneshot};
 
-use self::connect::{ping_periodically, runtime_stopped_error};
+use self::connect::read_periodically;
+use self::keeper_tasks::TaskHost;
 pub use self::key_guard::KeyGuard;
 pub use self::lock::LockGuard;
 use self::one_write::SentWrite;
@@ -56,7 +58,8 @@ use super::blocking::keys::{
 };
 use super::blocking::sessions::{extract_closed, extract_opened};
 use super::clock::Clock;
-use super::dispatcher::{Dispatcher, SharedEndpoints};
+use super::dispatcher::MemberList;
+use super::keeper::Keeper;
 use super::request::arguments::{check_operation, check_query};
 use super::request::outcome::response_decoder;
 use super::request::rejection::held_back_reason;
@@ -104,8 +107,7 @@ pub struct AsyncClient {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ClientMode {
-    /// The client tries the given node first, if any.
-    Plain(Option<NodeId>),
+    Plain,
     /// The client manages a session, and follows membership changes.
     Managed,
 }
@@ -122,13 +124,13 @@ struct ClientInner {
     setup: ClientSetup,
     mode: ClientMode,
     /// `Some` if the client follows membership changes.
-    endpoints: Option<SharedEndpoints>,
+    members: Option<Arc<MemberList>>,
     runtime: Handle,
     clock: Clock,
     /// The queue to the connection task, which exits after this sender is dropped.
     job_tx: mpsc::Sender<Job>,
-    /// The client that renews keys and locks.
-    keeper_client: OnceLock<AsyncClient>,
+    /// It has its own connections, on which renewals don't wait behind the application's writes.
+    keeper: Arc<Keeper>,
     /// The session for writes if the application has opened none. It is locked like `session`.
     managed_session: Arc<RwLock<Option<Arc<SequenceWindow>>>>,
     /// The session that the application has opened, if any.
@@ -161,52 +163,68 @@ impl AsyncClient {
     /// Like [`AsyncClient::from_setup`], but tries the node `preferred` first.
     #[doc(hidden)]
     pub fn with_preferred_node(setup: ClientSetup, preferred: Option<NodeId>) -> AsyncClient {
-        AsyncClient::spawn(setup, ClientMode::Plain(preferred), Handle::current())
+        AsyncClient::spawn(&setup, ClientMode::Plain, preferred, Handle::current())
     }
 
     /// Starts the task, which runs until all clones are dropped and their requests have completed.
-    fn spawn(setup: ClientSetup, mode: ClientMode, runtime: Handle) -> AsyncClient {
-        let handshake = setup.handshake_options();
-        let setup = setup.options.with_auth(handshake.auth());
-        let mut dispatcher = Dispatcher::new(setup.options.clone(), handshake, rand::random());
+    /// It tries the node `preferred` first.
+    fn spawn(
+        setup: &ClientSetup,
+        mode: ClientMode,
+        preferred: Option<NodeId>,
+        runtime: Handle,
+    ) -> AsyncClient {
+        let (setup, clock) = (setup.with_own_binding(), Clock::start());
+        let mut dispatcher = setup.new_dispatcher();
         dispatcher.can_strand_writes = true;
-        if let ClientMode::Plain(Some(node)) = mode
-            && let Some(endpoint) = setup.options.find_endpoint(node)
-        {
+        if let Some(endpoint) = preferred.and_then(|node| setup.options.find_endpoint(node)) {
             dispatcher.prefer_endpoint(endpoint);
         }
-        let endpoints =
-            (mode == ClientMode::Managed).then(|| dispatcher.follow_members()).flatten();
+        if mode == ClientMode::Managed {
+            dispatcher.follow_members(&MemberList::new(setup.options.endpoints.clone()));
+        }
+        let members = dispatcher.member_list().cloned();
+        let host = TaskHost {
+            setup: setup.clone(),
+            members: members.clone(),
+            runtime: runtime.clone(),
+            clock,
+        };
+        let keeper = Keeper::new(host, setup.options.timeout);
         let (job_tx, job_rx) = mpsc::channel(MAX_PENDING_REQUESTS);
-        let clock = Clock::start();
-        runtime.spawn(task::serve(dispatcher, job_rx, clock));
+        runtime.spawn(task::serve(dispatcher, job_rx, clock, Arc::clone(&keeper)));
         let inner = Arc::new(ClientInner {
             setup,
             mode,
-            endpoints,
+            members,
             runtime,
             clock,
             job_tx,
-            keeper_client: OnceLock::new(),
+            keeper,
             managed_session: Arc::default(),
             session: RwLock::default(),
         });
-        if inner.endpoints.is_some() {
-            inner.runtime.spawn(ping_periodically(Arc::downgrade(&inner)));
+        if inner.members.is_some() {
+            inner.runtime.spawn(read_periodically(Arc::downgrade(&inner)));
         }
         AsyncClient { inner, one_write: None }
     }
 
-    /// Creates another client of the same cluster.
-    fn with_new_connection(&self, mode: ClientMode) -> AsyncClient {
-        AsyncClient::spawn(self.current_setup(), mode, self.inner.runtime.clone())
+    /// Creates another client of the same cluster, without a session.
+    fn with_new_connection(&self) -> AsyncClient {
+        AsyncClient::spawn(
+            &self.current_setup(),
+            ClientMode::Plain,
+            None,
+            self.inner.runtime.clone(),
+        )
     }
 
     /// The client's setup, including the members that it has learned of.
     fn current_setup(&self) -> ClientSetup {
         let mut setup = self.inner.setup.clone();
-        if let Some(endpoints) = &self.inner.endpoints {
-            setup.options.endpoints = endpoints.get();
+        if let Some(members) = &self.inner.members {
+            setup.options.endpoints = members.endpoints();
         }
         setup
     }
@@ -557,7 +575,7 @@ impl AsyncClient {
                 Err(ClientError::unknown(UnknownOutcomeReason::Node(text.to_owned()), Vec::new()))
             }
             // The task is gone here too, but the request never reached it or is read-only.
-            Err(_) => Err(runtime_stopped_error()),
+            Err(_) => Err(ClientError::client_stopped()),
         }
     }
 

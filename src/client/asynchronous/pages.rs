@@ -1,10 +1,11 @@
 //! The async client's scan of many pages.
 
-use raft_state::kv::Scan;
-use raft_wire::ReplyBody;
+use raft_state::kv::{Query, Scan};
+use raft_wire::{Consistency, ReplyBody};
 
-use super::{AsyncClient, ClientMode, RemainingParts};
+use super::{AsyncClient, RemainingParts};
 use crate::blocking::pages::decode_page;
+use crate::request::arguments::check_query;
 use crate::request::outcome::response_decoder;
 use crate::{AttemptResult, ClientError, ClientRequest, Page, ReadResponse, ScanInterruptedError};
 
@@ -43,14 +44,24 @@ impl AsyncClient {
     /// # }
     /// ```
     pub async fn pages(&self, scan: &Scan<'_>) -> Result<AsyncPages, ClientError> {
-        let deadline = self.deadline();
-        let first = self.scan(scan).await?;
+        self.pages_with(scan, self.options().consistency).await
+    }
+
+    pub(super) async fn pages_with(
+        &self,
+        scan: &Scan<'_>,
+        consistency: Consistency,
+    ) -> Result<AsyncPages, ClientError> {
+        let (deadline, query) = (self.deadline(), Query::Scan(*scan));
+        check_query(&query)?;
+        let first = self.execute(ClientRequest::query(&query, consistency)?).await?;
+        let first = ReadResponse::decode(first, response_decoder(Page::from_response))?;
         let source = if first.answer.cursor.is_none() {
             PageSource::OnlyPage(first)
         } else {
             // The caller sets the pace of a long scan, so it starts over on a connection of its own.
-            let request = ClientRequest::pages(scan, self.options().consistency)?;
-            let scanner = self.with_new_connection(ClientMode::Plain(None));
+            let request = ClientRequest::pages(scan, consistency)?;
+            let scanner = self.with_new_connection();
             let (reply, remaining) = scanner.submit(request, None, deadline, 0).await?;
             PageSource::Connection { first_reply: Some(reply), remaining }
         };

@@ -14,15 +14,17 @@ use raft_wire::ReplyBody;
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::sleep;
 
 use super::remaining_parts::RemainingParts;
 use super::sequence_window::SequenceGuard;
 use crate::clock::Clock;
 use crate::connection::dial::dial;
+use crate::keeper::Keeper;
 use crate::request::tracker::RequestTracker;
-use crate::{ClientError, ClientRequest, Connection, Dispatcher};
+use crate::request::watch_call::is_cluster_replaced;
+use crate::{ClientError, ClientRequest, Connection, DialRequest, Dispatcher};
 
 /// The maximum number of requests in the dispatcher. The job queue holds as many again, and further
 /// callers wait for capacity.
@@ -53,8 +55,10 @@ pub(super) async fn serve(
     mut dispatcher: Dispatcher<AsyncSocket, Responder>,
     mut job_rx: mpsc::Receiver<Job>,
     clock: Clock,
+    keeper: Arc<Keeper>,
 ) {
     let mut new_jobs = Vec::new();
+    let mut reported_connection = None;
     // The blocking task that is opening a socket, if any.
     let mut dial_task = None;
     let mut has_clients = true;
@@ -63,15 +67,17 @@ pub(super) async fn serve(
         dispatcher.cancel_unsent(|responder| responder.result_tx.is_closed());
         // The dispatcher requests a dial if it has no connection to send on.
         if let Some(target) = dispatcher.send(clock.now()) {
-            // Resolving a host name blocks.
-            dial_task = Some(spawn_blocking(move || {
-                dial(&target.address, clock.instant_at(target.deadline))
-            }));
+            dial_task = Some(spawn_dial(target, clock));
+        }
+        if let Some((number, epoch)) = dispatcher.accepted_connection()
+            && reported_connection.replace(number) != Some(number)
+        {
+            keeper.on_connected(Some(dispatcher.endpoint()), epoch);
         }
         if let Some(stranded) = dispatcher.stranded.take() {
-            spawn_without_jobs(*stranded, clock);
+            spawn_without_jobs(*stranded, clock, Arc::clone(&keeper));
         }
-        deliver_outcomes(&mut dispatcher);
+        deliver_outcomes(&mut dispatcher, &keeper);
         let pending_count = dispatcher.pending_tags().len();
         if !has_clients && pending_count == 0 {
             return;
@@ -112,13 +118,28 @@ pub(super) async fn serve(
 }
 
 /// Serves the requests that a dispatcher already has, on another task.
-fn spawn_without_jobs(dispatcher: Dispatcher<AsyncSocket, Responder>, clock: Clock) {
+fn spawn_without_jobs(
+    dispatcher: Dispatcher<AsyncSocket, Responder>,
+    clock: Clock,
+    keeper: Arc<Keeper>,
+) {
     let (_, job_rx) = mpsc::channel(1);
-    tokio::spawn(serve(dispatcher, job_rx, clock));
+    tokio::spawn(serve(dispatcher, job_rx, clock, keeper));
 }
 
-fn deliver_outcomes(dispatcher: &mut Dispatcher<AsyncSocket, Responder>) {
+/// Dials on a thread for blocking work, because resolving a host name blocks.
+pub(super) fn spawn_dial(
+    target: DialRequest,
+    clock: Clock,
+) -> JoinHandle<io::Result<std::net::TcpStream>> {
+    spawn_blocking(move || dial(&target.address, clock.instant_at(target.deadline)))
+}
+
+fn deliver_outcomes(dispatcher: &mut Dispatcher<AsyncSocket, Responder>, keeper: &Arc<Keeper>) {
     while let Some((responder, result)) = dispatcher.take_completed() {
+        if result.as_ref().is_err_and(is_cluster_replaced) {
+            keeper.on_cluster_replaced();
+        }
         // A large response completes with its first part. The dispatcher then detaches the
         // connection, on which the caller reads the remaining parts. Reading stops at the first
         // such response, so the detached connection belongs to this request.
@@ -131,7 +152,7 @@ fn deliver_outcomes(dispatcher: &mut Dispatcher<AsyncSocket, Responder>) {
 }
 
 /// Awaits `future`, or stays pending forever if it is `None`.
-async fn await_or_pending<F: Future>(future: Option<F>) -> F::Output {
+pub(super) async fn await_or_pending<F: Future>(future: Option<F>) -> F::Output {
     match future {
         Some(future) => future.await,
         None => pending().await,

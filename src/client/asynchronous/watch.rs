@@ -8,19 +8,19 @@ use std::time::Duration;
 use futures_core::Stream;
 use raft_model::Index;
 use raft_state::kv::{KeyRange, Scan};
-use raft_wire::RejectionCode;
+use raft_wire::{Consistency, RejectionCode};
 use tokio::sync::mpsc;
 
 use super::AsyncClient;
 use super::watch_feed::WatchFeed;
 use crate::request::watch_call::is_cluster_replaced;
 use crate::{
-    ClientError, KeyEventKind, Record, RejectionReason, ScanInterruptedError, WatchBatch,
-    WatchError,
+    ClientError, ClientRequest, KeyEventKind, ReadResponse, Record, RejectionReason,
+    ScanInterruptedError, WatchBatch, WatchError,
 };
 
 /// How often the current values are read before an error is reported. A node may fail during the
-/// scan, or have dropped the later changes by its end.
+/// scan.
 const MAX_SCAN_ATTEMPTS: u32 = 3;
 
 /// The pause after an error, which may be permanent.
@@ -51,7 +51,7 @@ pub enum WatchStart {
     /// With the current values, and then every later change. If the watch falls so far behind that
     /// the changes are gone, it reports the current values again.
     CurrentValues,
-    /// With the next change.
+    /// With the next change. No write that was acknowledged before the call is reported.
     Now,
     /// With the changes of this entry.
     At(Index),
@@ -69,7 +69,7 @@ pub enum WatchUpdate {
         /// The last entry that they reflect.
         through: Index,
     },
-    /// The next changes.
+    /// The next changes, with whole transactions. After [`WatchError::Failed`], there may be none.
     Changes(WatchBatch),
 }
 
@@ -97,8 +97,9 @@ impl WatchUpdate {
 ///
 /// If its node fails, the watch resumes at another, without gaps or duplicates.
 /// [`WatchError::Failed`] reports that no node has served it for the client's timeout, and the
-/// stream continues when one does. Any other error ends the stream. After [`WatchError::Anew`],
-/// you may need a new client too.
+/// stream continues when one does. The first update after that has everything that was missed, so a
+/// cache is then current again. Any other error ends the stream. After [`WatchError::Anew`], you may
+/// need a new client too.
 #[derive(Debug)]
 pub struct AsyncWatch {
     updates: mpsc::Receiver<Result<WatchUpdate, WatchError>>,
@@ -131,16 +132,18 @@ impl AsyncClient {
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let client = AsyncClient::connect(lone_node::start().0.to_string()).await?;
     /// # client.put(b"config/a", b"1").await?;
-    /// let mut cache = BTreeMap::new();
+    /// let (mut cache, mut is_current) = (BTreeMap::new(), false);
     /// let mut watch = client.watch("config/", WatchStart::CurrentValues).await?;
     /// # client.put(b"config/b", b"2").await?;
     /// while let Some(update) = watch.next().await {
+    ///     is_current = update.is_ok();
     ///     match update {
     ///         Err(WatchError::Failed(error)) => eprintln!("the cache may be stale: {error}"),
     ///         update => update?.apply_to(&mut cache),
     ///     }
     /// #   if cache.len() == 2 { break }
     /// }
+    /// # assert!(is_current);
     /// # Ok(())
     /// # }
     /// ```
@@ -155,7 +158,12 @@ impl AsyncClient {
                 let (feed, values) = client.watch_with_values(&keys).await?;
                 (feed, Some(values))
             }
-            WatchStart::Now => (WatchFeed::open(self, &keys, None).await?, None),
+            WatchStart::Now => {
+                // A node begins after the entry that it has applied, which may not be the latest.
+                let mut feed = WatchFeed::open(self, &keys, None).await?;
+                feed.start_after(async { Ok(((), self.read_index().await?)) }).await?;
+                (feed, None)
+            }
             WatchStart::At(index) => (WatchFeed::open(self, &keys, Some(index)).await?, None),
         };
         let (sender, updates) = mpsc::channel(1);
@@ -180,37 +188,45 @@ impl AsyncClient {
         if let Some(values) = values {
             sender.send(Ok(values)).await.ok()?;
         }
-        let mut needs_values = false;
+        let (mut needs_values, mut has_failed) = (false, false);
         loop {
             let update = if needs_values {
-                match self.watch_with_values(keys).await {
-                    // The client is bound to the old cluster.
-                    Err(WatchError::Failed(error)) if is_cluster_replaced(&error) => {
-                        return sender.send(Err(WatchError::Anew)).await.ok();
-                    }
-                    result => result.map(|(new_feed, values)| {
-                        (feed, needs_values) = (new_feed, false);
-                        values
-                    }),
-                }
+                self.watch_with_values(keys).await.map(|(new_feed, values)| {
+                    (feed, needs_values) = (new_feed, false);
+                    values
+                })
+            } else if has_failed {
+                let catch_up = async { feed.catch_up_to(self.read_index().await?).await };
+                catch_up.await.map(WatchUpdate::Changes)
             } else {
-                match feed.next_batch().await {
-                    Err(WatchError::Gone { .. } | WatchError::Anew) if can_start_over => {
-                        needs_values = true;
-                        continue;
-                    }
-                    Err(error @ (WatchError::Gone { .. } | WatchError::Anew)) => {
-                        return sender.send(Err(error)).await.ok();
-                    }
-                    result => result.map(WatchUpdate::Changes),
-                }
+                feed.next_batch().await.map(WatchUpdate::Changes)
             };
-            let has_failed = update.is_err();
-            sender.send(update).await.ok()?;
+            match update {
+                // The client is bound to the old cluster.
+                Err(WatchError::Failed(error)) if is_cluster_replaced(&error) => {
+                    return sender.send(Err(WatchError::Anew)).await.ok();
+                }
+                Err(WatchError::Gone { .. } | WatchError::Anew) if can_start_over => {
+                    has_failed = std::mem::replace(&mut needs_values, true);
+                }
+                Err(error @ (WatchError::Gone { .. } | WatchError::Anew)) => {
+                    return sender.send(Err(error)).await.ok();
+                }
+                update => {
+                    has_failed = update.is_err();
+                    sender.send(update).await.ok()?;
+                }
+            }
             if has_failed {
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         }
+    }
+
+    /// The index of the latest committed entry.
+    async fn read_index(&self) -> Result<Index, ClientError> {
+        let reply = self.execute(ClientRequest::probe_read(Consistency::Linearizable)).await?;
+        Ok(ReadResponse::decode(reply, |_| Ok(()))?.read_index)
     }
 
     /// Reads the current values, and watches from the next entry.
@@ -220,18 +236,17 @@ impl AsyncClient {
     ) -> Result<(WatchFeed, WatchUpdate), WatchError> {
         let mut attempts = 1;
         loop {
-            let error = match self.read_values(keys).await? {
-                Ok((records, through)) => {
-                    match WatchFeed::open(self, keys, Some(through.next())).await {
-                        Ok(feed) => return Ok((feed, WatchUpdate::Values { records, through })),
-                        Err(error @ WatchError::Gone { .. }) => error,
-                        Err(error) => return Err(error),
-                    }
+            let mut feed = WatchFeed::open(self, keys, None).await?;
+            let error = match feed.start_after(self.read_values(keys)).await {
+                Ok((Ok(records), through)) => {
+                    return Ok((feed, WatchUpdate::Values { records, through }));
                 }
-                Err(interruption) => {
+                Ok((Err(interruption), _)) => {
                     let (code, text) = (RejectionCode::ScanExpired, interruption.to_string());
                     ClientError::rejected(RejectionReason::Node { code, text }, Vec::new()).into()
                 }
+                Err(error @ WatchError::Gone { .. }) => error,
+                Err(error) => return Err(error),
             };
             if attempts == MAX_SCAN_ATTEMPTS {
                 return Err(error);
@@ -244,9 +259,10 @@ impl AsyncClient {
     async fn read_values(
         &self,
         keys: &KeyRange,
-    ) -> Result<Result<(Vec<Record>, Index), ScanInterruptedError>, ClientError> {
+    ) -> Result<(Result<Vec<Record>, ScanInterruptedError>, Index), ClientError> {
         let scan = Scan { from: keys.start(), to: keys.end().unwrap_or_default(), ..Scan::ALL };
-        let mut pages = self.pages(&scan).await?;
+        // A stale state could be older than the start of the watch.
+        let mut pages = self.pages_with(&scan, Consistency::Linearizable).await?;
         let (mut records, mut read_index) = (Vec::new(), Index::ZERO);
         while let Some(page) = pages.next().await {
             match page {
@@ -254,9 +270,9 @@ impl AsyncClient {
                     read_index = page.read_index;
                     records.extend(page.answer.records);
                 }
-                Err(interruption) => return Ok(Err(interruption)),
+                Err(interruption) => return Ok((Err(interruption), read_index)),
             }
         }
-        Ok(Ok((records, read_index)))
+        Ok((Ok(records), read_index))
     }
 }

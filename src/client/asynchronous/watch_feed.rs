@@ -1,6 +1,8 @@
 //! Drives a sans-I/O `WatchCall` over tokio's sockets.
 
 use std::io;
+use std::mem::take;
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use raft_model::{Index, Time};
@@ -13,20 +15,22 @@ use super::task::AsyncSocket;
 use crate::connection::watch::WatchConnection;
 use crate::routing::routes::Route;
 use crate::{
-    CallEvent, ConnectError, Connection, ConnectionError, ConnectionLostError, ReplyReader,
-    WatchAction, WatchBatch, WatchCall, WatchError, dial,
+    CallEvent, ClientError, ConnectError, Connection, ConnectionError, ConnectionLostError,
+    KeyEvent, ReplyReader, WatchAction, WatchBatch, WatchCall, WatchError, dial,
 };
 
 /// A node that has been silent for this long is pinged.
 const PING_DELAY: Duration = Duration::from_secs(1);
 
-/// The changes of one watch. Its futures aren't safe to cancel unless it is dropped too.
+/// The changes of one watch. Cancelling a future loses none of them.
 #[derive(Debug)]
 pub(super) struct WatchFeed {
     client: AsyncClient,
     link: WatchConnection<AsyncSocket>,
     /// `None` initially and after an error.
     next_action: Option<WatchAction>,
+    /// The changes that were received but not taken yet.
+    backlog: Vec<KeyEvent>,
 }
 
 impl WatchFeed {
@@ -39,31 +43,61 @@ impl WatchFeed {
         let setup = client.current_setup();
         let call = WatchCall::new(setup.options.clone(), keys.clone(), from);
         let link = WatchConnection::new(&setup, call.with_ping_delay(PING_DELAY), rand::random());
-        let mut feed = WatchFeed { client: client.clone(), link, next_action: None };
+        let mut feed =
+            WatchFeed { client: client.clone(), link, next_action: None, backlog: Vec::new() };
         while !feed.link.call.is_listening() {
-            // A batch stays in `next_action` until the step after the one that receives it.
             feed.step().await?;
         }
         Ok(feed)
     }
 
+    /// Waits for at least one change.
     pub(super) async fn next_batch(&mut self) -> Result<WatchBatch, WatchError> {
-        loop {
-            if let Some(batch) = self.step().await? {
-                return Ok(batch);
-            }
+        while self.backlog.is_empty() {
+            self.step().await?;
         }
+        Ok(self.take_batch())
     }
 
-    /// Performs the next action.
-    async fn step(&mut self) -> Result<Option<WatchBatch>, WatchError> {
+    /// Returns all changes up to at least the entry `index`, even if there are none.
+    pub(super) async fn catch_up_to(&mut self, index: Index) -> Result<WatchBatch, WatchError> {
+        while !self.link.call.is_listening() || self.link.call.next_index() <= Some(index) {
+            self.step().await?;
+        }
+        Ok(self.take_batch())
+    }
+
+    /// Runs a linearizable read, and skips the changes up to the index that it returns. Later ones
+    /// are received meanwhile, since the node keeps them only briefly under load.
+    pub(super) async fn start_after<T>(
+        &mut self,
+        read: impl Future<Output = Result<(T, Index), ClientError>>,
+    ) -> Result<(T, Index), WatchError> {
+        let mut read = pin!(read);
+        let (output, index) = loop {
+            tokio::select! {
+                result = &mut read => break result?,
+                result = self.step() => result?,
+            }
+        };
+        self.backlog.retain(|event| event.index > index);
+        self.link.call.skip_through(index);
+        Ok((output, index))
+    }
+
+    fn take_batch(&mut self) -> WatchBatch {
+        let next_index = self.link.call.next_index().expect("an open watch knows its position");
+        WatchBatch { events: take(&mut self.backlog), through: next_index.previous() }
+    }
+
+    /// Performs the next action. If it is cancelled, the next step waits again or reconnects.
+    async fn step(&mut self) -> Result<(), WatchError> {
         let clock = self.client.inner.clock;
-        let mut batch = None;
-        self.next_action = Some(match self.next_action.take() {
+        let action = match self.next_action.take() {
             None => self.link.begin(clock.now()),
             Some(WatchAction::Connect { endpoint, until }) => {
-                if let Some(endpoints) = &self.client.inner.endpoints {
-                    self.link.finder.set_endpoints(endpoints.get());
+                if let Some(members) = &self.client.inner.members {
+                    self.link.finder.set_endpoints(members.endpoints());
                 }
                 let route = self.link.start_connecting(&endpoint);
                 let result = self.open_connection(&route, clock.instant_at(until)).await;
@@ -74,6 +108,7 @@ impl WatchFeed {
                 WatchAction::Wait { until }
             }
             Some(WatchAction::Wait { until }) => {
+                self.next_action = Some(WatchAction::Wait { until });
                 let event = self.next_event(until).await;
                 self.link.handle(clock.now(), event)
             }
@@ -81,13 +116,33 @@ impl WatchFeed {
                 sleep_until(clock.instant_at(until).into()).await;
                 self.link.handle(clock.now(), CallEvent::TimePassed)
             }
-            Some(WatchAction::Told { told, until }) => {
-                batch = Some(told);
-                WatchAction::Wait { until }
+            Some(WatchAction::Told { .. } | WatchAction::End(_)) => unreachable!("handled below"),
+        };
+        self.next_action = match action {
+            WatchAction::Told { mut told, until } => {
+                self.backlog.append(&mut told.events);
+                Some(WatchAction::Wait { until })
             }
-            Some(WatchAction::End(error)) => return Err(error),
-        });
-        Ok(batch)
+            WatchAction::End(error) => return Err(self.on_error(error)),
+            action => Some(action),
+        };
+        Ok(())
+    }
+
+    fn on_error(&mut self, mut error: WatchError) -> WatchError {
+        self.next_action = None;
+        let node = self.link.connection.as_ref().and_then(|connection| connection.node.as_ref());
+        match (&mut error, node) {
+            (WatchError::Anew, Some(node)) => {
+                self.client.inner.keeper.on_connected(None, node.epoch)
+            }
+            (WatchError::Anew, None) => self.client.inner.keeper.on_cluster_replaced(),
+            (WatchError::Gone { next, .. }, _) => {
+                *next = self.backlog.first().map_or(*next, |event| event.index);
+            }
+            (WatchError::Failed(_), _) => {}
+        }
+        error
     }
 
     async fn open_connection(

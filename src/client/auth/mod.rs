@@ -5,6 +5,7 @@
 pub(super) mod files;
 
 use std::fmt;
+use std::io::{Read, Write};
 use std::sync::Arc;
 #[cfg(feature = "tls")]
 use std::sync::{Mutex, PoisonError};
@@ -17,7 +18,7 @@ use raft_ops::config::CertificateNames;
 use raft_wire::{Authentication, ClientClaim};
 
 use super::routing::cluster_binding::ClusterBinding;
-use super::{HandshakeOptions, Options};
+use super::{Dispatcher, HandshakeOptions, Options};
 #[cfg(feature = "tls")]
 use crate::tls::{
     CertificateSubject, Credentials, ExpectedPeer, LoadError, Reloadable, TlsFiles, TlsSession,
@@ -116,6 +117,14 @@ impl ClientAuth {
     pub fn with_binding_from(mut self, other: &ClientAuth) -> ClientAuth {
         self.binding.clone_from(&other.binding);
         self
+    }
+
+    /// Whether neither value binds its clients together, or both bind them to the same cluster.
+    pub(super) fn shares_binding(&self, other: &ClientAuth) -> bool {
+        match (&self.binding, &other.binding) {
+            (Some(this), Some(other)) => this.is_same(other),
+            (this, other) => this.is_none() && other.is_none(),
+        }
     }
 
     /// The id of the cluster that the clients are bound to, once it is known.
@@ -406,6 +415,15 @@ impl Options {
 }
 
 impl ClientSetup {
+    /// Returns a setup all of whose connections are bound to one cluster.
+    pub(super) fn with_own_binding(&self) -> ClientSetup {
+        self.options.clone().with_auth(self.handshake_options().auth())
+    }
+
+    pub(super) fn new_dispatcher<S: Read + Write, T>(&self) -> Dispatcher<S, T> {
+        Dispatcher::new(self.options.clone(), self.handshake_options(), rand::random())
+    }
+
     /// Builds the handshake options for a new client.
     pub(super) fn handshake_options(&self) -> HandshakeOptions {
         let start_number = StartNumber(rand::random());

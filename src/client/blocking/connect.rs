@@ -4,6 +4,7 @@ use std::path::Path;
 
 use raft_wire::ReplyBody;
 
+use crate::dispatcher::MemberList;
 use crate::session::managed::{self, SessionFreshness};
 use crate::session::reopen::is_orphaned_write;
 use crate::setup::load_setup;
@@ -20,7 +21,7 @@ impl Client {
     ///
     /// Each write of data takes effect exactly once, even if the leader fails: the client opens a
     /// session at its first write, and resends writes in it until the timeout. It also learns the
-    /// addresses of new members while it makes requests.
+    /// addresses of new members, through a background thread that the clients of a cluster share.
     ///
     /// The client replaces that session whenever it likes. To tie keys or other state to a session,
     /// call [`Client::open_session`], whose session then takes the writes.
@@ -31,7 +32,7 @@ impl Client {
     pub fn connect(nodes: impl IntoClientSetup) -> Result<Client, ClientError> {
         let mut client = Client::managed(nodes.into_client_setup()?);
         client.with_shared_deadline(|client| {
-            let requests = ClientRequest::first_contact(client.options().consistency)?;
+            let requests = ClientRequest::first_contact(client.options().consistency);
             requests.into_iter().try_for_each(|request| client.execute(request).map(drop))
         })?;
         Ok(client)
@@ -43,7 +44,7 @@ impl Client {
     pub fn managed(setup: ClientSetup) -> Client {
         let mut client = Client::from_setup(setup);
         client.managed_session = Some(ManagedSession::default());
-        client.dispatcher.follow_members();
+        client.dispatcher.follow_members(&MemberList::new(client.options().endpoints.clone()));
         client
     }
 

@@ -1,22 +1,23 @@
-//! The blocking client's distributed locks and leader elections, on a [`LockQueue`].
+//! The blocking client's distributed locks and leader elections, which a [keeper](crate::keeper)
+//! runs.
 
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::Poll;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use raft_model::Index;
-use raft_state::kv::{ExpiryPolicy, KeyRange};
-use raft_wire::Consistency;
 
-use crate::lock_queue::{KeyTtl, LockQueue, NearestWaiter, lock_lost_error, renewal};
-use crate::{
-    Client, ClientError, ClientSetup, Options, Record, RejectionReason, Watch, WatchError,
-};
+use super::keeper_threads::{block_on, shared_keeper};
+use crate::clock::Clock;
+use crate::keeper::{Keeper, ManualLock, Turn, WaiterHandle, first_of};
+use crate::lock_queue::{HolderSearch, KeyTtl, LockQueue};
+use crate::request::watch_call::is_cluster_replaced;
+use crate::{Client, ClientError, ClientSetup, Options, Record};
 
 /// The delay before a waiter is checked again, if no node responded.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-
-/// The minimum timeout of a renewal.
-const MIN_RENEW_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A client's entry in the queue for a distributed lock. The client holds the lock when it is the
 /// first waiter. In a tokio program, `AsyncClient::lock` is simpler, and shares the queue.
@@ -27,7 +28,9 @@ const MIN_RENEW_TIMEOUT: Duration = Duration::from_millis(100);
 ///
 /// Each waiter has its own session, which [`Lock::acquire`] keeps alive while it waits. The holder
 /// must call [`Lock::renew`] regularly; otherwise its key expires, and the next client gets the
-/// lock.
+/// lock. Dropping a `Lock` leaves the queue in the background, unless it was acquired: then it stays
+/// taken until its TTL ends. All locks with the same options and credentials share two threads and
+/// two connections.
 ///
 /// **A lock can be lost while it is held**, because the client didn't reach the cluster in time or
 /// its key was deleted. [`Lock::renew`] then fails. To detect a deleted key immediately, monitor
@@ -58,16 +61,9 @@ const MIN_RENEW_TIMEOUT: Duration = Duration::from_millis(100);
 /// ```
 #[derive(Debug)]
 pub struct Lock {
-    client: Client,
-    queue: LockQueue,
-    /// This waiter's key.
-    key: Vec<u8>,
-    /// The fencing token: the index of the entry that wrote this waiter's key.
-    token: Index,
-    ttl: KeyTtl,
+    inner: ManualLock,
+    clock: Clock,
     alive_until: Instant,
-    /// Reports when the preceding waiter is gone.
-    predecessor_watch: Option<Watch>,
 }
 
 impl Lock {
@@ -77,7 +73,7 @@ impl Lock {
     /// `ttl` is how long the waiter survives without a request from the client. It must be at least
     /// 1 second, and is capped at 1 hour, the default session timeout. With a short TTL, other
     /// clients get the lock sooner after a crash, but a shorter stall is enough to lose it. A
-    /// client that stops waiting without calling [`Lock::release`] blocks the others for this long.
+    /// process that exits without calling [`Lock::release`] blocks the others for this long.
     pub fn enqueue(
         options: Options,
         name: &[u8],
@@ -94,30 +90,23 @@ impl Lock {
         value: &[u8],
         ttl: Duration,
     ) -> Result<Lock, ClientError> {
-        let ClientSetup { options, auth } = setup;
-        let ttl = KeyTtl::new(ttl);
-        // A call that takes longer than the session's TTL is useless.
-        let (total_timeout, request_timeout) = (options.timeout, options.timeout.min(ttl.0 / 3));
-        let consistency = Consistency::Linearizable;
-        let mut client = Client::from_setup(
-            Options { timeout: request_timeout, consistency, ..options }.with_auth(&auth),
-        );
-        let queue = LockQueue::new(name);
-        let (key, session_name) = queue.new_waiter();
-        let mut sent_at = Instant::now();
-        // Reserve a quarter of the timeout for the cleanup below.
-        let put_result = client.with_time_limit(total_timeout / 4 * 3, |client| {
-            open_waiter_session(client, &session_name, ttl.0)?;
-            sent_at = Instant::now();
-            client.put_with_expiry(&key, value, ExpiryPolicy::Session)
-        });
-        if put_result.is_err() {
-            // The key may exist or may still be created, and nothing else would release it.
-            let _ = client.with_time_limit(total_timeout / 4, Client::close_session);
+        loop {
+            let (keeper, clock, is_reused) = shared_keeper(&setup);
+            match block_on(None, ManualLock::enqueue(&keeper, name, value, ttl)) {
+                // Earlier locks have bound that keeper to the old cluster.
+                Err(error) if is_reused && is_cluster_replaced(&error) => {}
+                result => {
+                    let mut lock = Lock { inner: result?, clock, alive_until: Instant::now() };
+                    lock.update_deadline();
+                    return Ok(lock);
+                }
+            }
         }
-        let (token, alive_until) = (put_result?.id.index, ttl.alive_until(sent_at));
-        let predecessor_watch = None;
-        Ok(Lock { client, queue, key, token, ttl, alive_until, predecessor_watch })
+    }
+
+    fn update_deadline(&mut self) {
+        let deadline = self.inner.deadline().map(|deadline| self.clock.instant_at(deadline));
+        self.alive_until = deadline.unwrap_or(self.alive_until.min(Instant::now()));
     }
 
     /// Waits up to `max_wait` for the lock, renewing the waiter in the meantime. Returns whether
@@ -131,62 +120,10 @@ impl Lock {
     /// The same as for [`Lock::renew`].
     pub fn acquire(&mut self, max_wait: Duration) -> Result<bool, ClientError> {
         let deadline = Instant::now().checked_add(max_wait);
-        let remaining = || time_until(deadline);
-        if max_wait.is_zero() {
-            // The watch's last report may be stale.
-            self.predecessor_watch = None;
-        }
-        loop {
-            // Renew first, because the remaining steps can be slow when nodes fail.
-            self.renew_if_needed()?;
-            if self.predecessor_watch.is_none() {
-                let NearestWaiter { record, read_index } =
-                    find_nearest_waiter(&mut self.client, &self.queue, Some(self.token))?;
-                let Some(predecessor) = record else { return Ok(true) };
-                if remaining().is_zero() {
-                    return Ok(false);
-                }
-                self.renew_if_needed()?;
-                self.predecessor_watch = self.watch_predecessor(&predecessor.key, read_index)?;
-            }
-            let remaining = remaining();
-            let wait_time = remaining.min(self.ttl.0 / 4);
-            match self.predecessor_watch.as_mut().map(|watch| watch.next(wait_time)) {
-                Some(Ok(None)) if remaining.is_zero() => return Ok(false),
-                Some(Ok(None)) => {}
-                Some(Ok(Some(batch))) if batch.events.is_empty() => {}
-                // The predecessor is gone, or may be.
-                _ => self.predecessor_watch = None,
-            }
-        }
-    }
-
-    fn renew_if_needed(&mut self) -> Result<(), ClientError> {
-        if self.needs_renewal() {
-            self.renew()?;
-            // Look up the predecessor again. If its key's expiry was changed, the key outlives the
-            // session, and no watch reports that the waiter is gone.
-            self.predecessor_watch = None;
-        }
-        Ok(())
-    }
-
-    /// Watches the predecessor's key, starting after `read_index`. Returns `None` if those changes
-    /// are no longer available.
-    fn watch_predecessor(
-        &self,
-        predecessor: &[u8],
-        read_index: Index,
-    ) -> Result<Option<Watch>, ClientError> {
-        match Watch::open_with(
-            self.client.setup(),
-            KeyRange::key(predecessor),
-            Some(read_index.next()),
-        ) {
-            Ok(watch) => Ok(Some(watch)),
-            Err(WatchError::Gone { .. } | WatchError::Anew) => Ok(None),
-            Err(WatchError::Failed(error)) => Err(error),
-        }
+        let timeout = (!max_wait.is_zero()).then(|| passed(deadline));
+        let result = block_on(deadline, self.inner.acquire(timeout));
+        self.update_deadline();
+        result
     }
 
     /// Checks that the waiter still exists, and extends it, and thus the lock, by another TTL.
@@ -194,38 +131,32 @@ impl Lock {
     /// # Errors
     ///
     /// If [`ClientError::is_session_ended`], the waiter is permanently lost, and another client may
-    /// already hold the lock. A deleted key causes the same error. After any other error, the
-    /// waiter exists until [`Lock::alive_until`] unless its key is deleted, and you can retry.
+    /// already hold the lock. A deleted key or a restored cluster causes the same error. After
+    /// any other error, the waiter exists until [`Lock::alive_until`] unless its key is deleted, and you can retry.
     pub fn renew(&mut self) -> Result<(), ClientError> {
-        let sent_at = Instant::now();
-        let remaining = self.alive_until.saturating_duration_since(sent_at);
-        // Use only half of the remaining time: a client that waits for the response until the lock
-        // expires has no time left to stop its work. After the expiry, the usual timeout applies.
-        let timeout = if remaining.is_zero() {
-            Duration::MAX
-        } else {
-            (remaining / 2).max(MIN_RENEW_TIMEOUT)
-        };
-        let builder = renewal(&self.key, self.token);
-        let check = builder.transaction().expect("the key was written, so it can be compared");
-        if !self.client.with_time_limit(timeout, |client| client.transact(&check))?.answer.matched {
-            return Err(lock_lost_error());
-        }
-        self.alive_until = self.ttl.alive_until(sent_at);
-        Ok(())
+        let result = block_on(None, self.inner.renew());
+        self.update_deadline();
+        result
     }
 
     /// Returns a handle with which another thread can detect that this waiter is lost.
     #[must_use]
     pub fn waiter(&self) -> LockWaiter {
-        let setup = self.client.setup();
-        LockWaiter { setup, key: self.key.clone(), token: self.token, watch: None }
+        let key = self.inner.key();
+        LockWaiter {
+            keeper: self.inner.keeper(),
+            queue: self.inner.queue.clone(),
+            key: key.key().to_vec(),
+            token: key.written_at(),
+            ttl: key.ttl,
+            observer: None,
+        }
     }
 
     /// Whether it is time to call [`Lock::renew`], which is after a third of the time until expiry.
     #[must_use]
     pub fn needs_renewal(&self) -> bool {
-        self.ttl.until_renewal(self.alive_until).is_zero()
+        self.inner.needs_renewal()
     }
 
     /// The time until which the waiter is guaranteed to exist, by this host's clock, unless that
@@ -238,22 +169,26 @@ impl Lock {
     /// The fencing token. It is higher than the tokens of all earlier holders.
     #[must_use]
     pub const fn token(&self) -> u64 {
-        self.token.0
+        self.inner.key().written_at().0
     }
 
     /// This waiter's key in the queue.
     #[must_use]
     pub fn key(&self) -> &[u8] {
-        &self.key
+        self.inner.key().key()
     }
 
     /// Leaves the queue. If the client holds the lock, the next one in the queue gets it.
-    pub fn release(mut self) -> Result<(), ClientError> {
-        self.client.close_session()
+    ///
+    /// # Errors
+    ///
+    /// If the cluster didn't confirm that in time. A background thread then keeps trying.
+    pub fn release(self) -> Result<(), ClientError> {
+        block_on(None, self.inner.release())
     }
 }
 
-/// Monitors the queue entry of a [`Lock`] over a separate connection. See [`Lock::waiter`].
+/// Monitors the queue entry of a [`Lock`]. See [`Lock::waiter`].
 ///
 /// ```
 /// # use raft_test_cluster::lone_node;
@@ -287,69 +222,52 @@ impl Lock {
 /// ```
 #[derive(Debug)]
 pub struct LockWaiter {
-    setup: ClientSetup,
+    keeper: Arc<Keeper>,
+    queue: LockQueue,
     key: Vec<u8>,
     token: Index,
-    watch: Option<Watch>,
+    ttl: KeyTtl,
+    /// `None` initially and after an error.
+    observer: Option<WaiterHandle>,
 }
 
 impl LockWaiter {
     /// Waits up to `max_wait` for the waiter to disappear, and returns whether it has. A waiter is
     /// gone when its session has ended, including by [`Lock::release`], or when its key was deleted
-    /// or overwritten. While no node is reachable its state is unknown, and this call may overrun
-    /// by twice [`Options::timeout`].
+    /// or overwritten, or the cluster was restored. While no node is reachable its state is
+    /// unknown, and this call may overrun by twice [`Options::timeout`].
     pub fn is_gone_within(&mut self, max_wait: Duration) -> bool {
         let deadline = Instant::now().checked_add(max_wait);
         loop {
-            let is_gone = if self.watch.is_none() { self.check_and_watch() } else { Ok(false) };
+            let observer = self.observer.get_or_insert_with(|| {
+                self.keeper.observe_waiter(self.queue.clone(), &self.key, self.token, self.ttl)
+            });
+            let turn = block_on(deadline, async {
+                observer.turn(|_| true).await;
+                let is_final = |turn: &Turn| !matches!(turn, Turn::Behind);
+                first_of(passed(deadline), observer.turn(is_final)).await;
+                observer.turn(|_| true).await
+            });
+            let Turn::Failed(_) = turn else { return !matches!(turn, Turn::Behind) };
+            self.observer = None;
             let remaining = time_until(deadline);
-            match is_gone {
-                Ok(true) => return true,
-                Ok(false) => {}
-                // Usually the failed attempt has already taken some time.
-                Err(_) => thread::sleep(remaining.min(RETRY_DELAY)),
-            }
-            match self.watch.as_mut().map(|watch| watch.next(remaining)) {
-                Some(Ok(None)) => {}
-                Some(Ok(Some(batch))) if batch.events.is_empty() => {}
-                // The key was changed, or may have been.
-                _ => self.watch = None,
-            }
             if remaining.is_zero() {
                 return false;
             }
+            thread::sleep(remaining.min(RETRY_DELAY));
         }
-    }
-
-    /// Returns whether the waiter is gone. If it isn't, starts watching its key.
-    fn check_and_watch(&mut self) -> Result<bool, WatchError> {
-        let response = Client::from_setup(self.setup.clone()).get(&[&self.key])?;
-        if response.answer[0].as_ref().is_none_or(|value| value.mod_index != self.token) {
-            return Ok(true);
-        }
-        let from = Some(response.read_index.next());
-        self.watch = Some(Watch::open_with(self.setup.clone(), KeyRange::key(&self.key), from)?);
-        Ok(false)
     }
 }
 
 /// Reads the holder of the lock `name`: its key, with the value passed to [`Lock::enqueue`]. The
 /// fencing token is the key's [`mod_index`](Record::mod_index).
 pub fn holder(client: &mut Client, name: &[u8]) -> Result<Option<Record>, ClientError> {
-    Ok(find_nearest_waiter(client, &LockQueue::new(name), None)?.record)
-}
-
-fn find_nearest_waiter(
-    client: &mut Client,
-    queue: &LockQueue,
-    before: Option<Index>,
-) -> Result<NearestWaiter, ClientError> {
-    let mut search = queue.search(before, client.options().consistency);
+    let mut search = HolderSearch::new(name, client.options().consistency);
     client.with_shared_deadline(|client| {
         loop {
-            let nearest = search.handle_reply(client.execute(search.next_request()?)?);
-            if let Some(nearest) = client.disconnect_if_unreadable(nearest)? {
-                return Ok(nearest);
+            let holder = search.handle_reply(client.execute(search.next_request()?)?);
+            if let Some(holder) = client.disconnect_if_unreadable(holder)? {
+                return Ok(holder);
             }
         }
     })
@@ -359,18 +277,7 @@ fn time_until(deadline: Option<Instant>) -> Duration {
     deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()))
 }
 
-/// Opens a waiter's session. A slow DNS lookup can outlast the request timeout, which the TTL caps,
-/// so the request is then repeated while another one fits in the shared deadline.
-fn open_waiter_session(client: &mut Client, name: &[u8], ttl: Duration) -> Result<(), ClientError> {
-    loop {
-        let result = client.open_session_for(name, Some(ttl));
-        let Err(ClientError::Refused(rejection)) = &result else { return result };
-        let is_dns_failing = rejection.reason == RejectionReason::CannotConnect
-            && rejection.tried.iter().any(|attempt| attempt.result.is_lookup_failure());
-        let Options { timeout, patient, .. } = *client.options();
-        let remaining = client.deadline_after(timeout * 2).since(client.clock.now());
-        if !is_dns_failing || !patient || remaining <= timeout {
-            return result;
-        }
-    }
+/// Finishes when it is polled after the deadline, which [`block_on`] sees to.
+fn passed(deadline: Option<Instant>) -> impl Future<Output = ()> {
+    poll_fn(move |_| if time_until(deadline).is_zero() { Poll::Ready(()) } else { Poll::Pending })
 }

@@ -11,8 +11,10 @@ pub(super) mod download;
 #[cfg(feature = "history")]
 pub(super) mod history;
 pub(super) mod inspection;
+mod keeper_threads;
 pub(super) mod keys;
 pub(super) mod lock;
+mod member_thread;
 mod membership;
 pub(super) mod pages;
 mod permissions;
@@ -22,6 +24,7 @@ mod socket;
 pub(super) mod survey;
 pub(super) mod watch;
 
+use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -36,6 +39,7 @@ use raft_wire::{
 };
 
 use self::connect::ManagedSession;
+use self::member_thread::ClientGroup;
 use self::socket::DeadlineSocket;
 use super::clock::Clock;
 use super::connection::{Connection, ConnectionError};
@@ -96,6 +100,8 @@ pub struct Client {
     pub(super) reopen_state: ReopenState,
     /// `Some` for a client made by [`Client::connect`].
     pub(super) managed_session: Option<ManagedSession>,
+    /// `Some` once such a client is bound to its cluster, unless its endpoints are fixed.
+    group: Option<Arc<ClientGroup>>,
     /// When the last request succeeded, if it did. After a rejection, the node may close the
     /// connection.
     last_success_at: Option<Time>,
@@ -123,12 +129,12 @@ impl Client {
     /// If the options have no endpoint.
     #[must_use]
     pub fn from_setup(setup: ClientSetup) -> Client {
-        let handshake = setup.handshake_options();
         Client {
-            dispatcher: Dispatcher::new(setup.options, handshake, rand::random()),
+            dispatcher: setup.new_dispatcher(),
             sequencer: Sequencer::default(),
             reopen_state: ReopenState::default(),
             managed_session: None,
+            group: None,
             last_success_at: None,
             shared_deadline: None,
             clock: Clock::start(),
@@ -400,6 +406,11 @@ impl Client {
         self.run_to_completion(self.new_tracker(request))
     }
 
+    /// Like `execute`, for a background request, which isn't logged if it is slow.
+    fn execute_quietly(&mut self, request: ClientRequest) -> Result<ReplyBody, ClientError> {
+        self.run_with_notice(self.new_tracker(request), None)
+    }
+
     /// Like `execute`, for a write whose sequence number no other request has had.
     fn execute_with_own_seq(&mut self, request: ClientRequest) -> Result<ReplyBody, ClientError> {
         let mut tracker = self.new_tracker(request);
@@ -417,7 +428,19 @@ impl Client {
         // Don't log a slow call if the caller does its own retries (`patient` is off), or for a
         // snapshot, which may take a long time.
         let should_log_slow = self.options().patient && !tracker.request.is_take_snapshot();
-        let mut log_slow_at = should_log_slow.then(|| self.clock.now() + SLOW_CALL_THRESHOLD);
+        let log_slow_at = should_log_slow.then(|| self.clock.now() + SLOW_CALL_THRESHOLD);
+        let result = self.run_with_notice(tracker, log_slow_at);
+        if self.managed_session.is_some() {
+            self.join_group();
+        }
+        result
+    }
+
+    fn run_with_notice(
+        &mut self,
+        tracker: RequestTracker,
+        mut log_slow_at: Option<Time>,
+    ) -> Result<ReplyBody, ClientError> {
         let deadline = tracker.deadline;
         // A single request needs no tag, so it is 0.
         self.dispatcher.enqueue(tracker, 0);

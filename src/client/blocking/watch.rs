@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use raft_model::{Index, Time};
 use raft_state::kv::{KeyRange, WatchQuery};
+use raft_wire::Consistency;
 
 use super::socket::DeadlineSocket;
 use crate::clock::Clock;
@@ -13,8 +14,9 @@ use crate::options::SLOW_CALL_THRESHOLD;
 use crate::request::call::CallEvent;
 use crate::routing::routes::Route;
 use crate::{
-    ClientSetup, ConnectError, Connection, ConnectionError, ConnectionLostError, Endpoint,
-    EventDetails, Options, WatchAction, WatchBatch, WatchCall, WatchError,
+    Client, ClientRequest, ClientSetup, ConnectError, Connection, ConnectionError,
+    ConnectionLostError, Endpoint, EventDetails, Options, WatchAction, WatchBatch, WatchCall,
+    WatchError,
 };
 
 /// Reports every change to a key range, in log order.
@@ -90,7 +92,7 @@ impl Watch {
         keys: KeyRange,
         from: Option<Index>,
     ) -> Result<Watch, WatchError> {
-        Watch::open_with_seed(setup, WatchQuery { keys, is_detailed: false }, from, rand::random())
+        Watch::open_query(setup, WatchQuery { keys, is_detailed: false }, from)
     }
 
     /// Like [`Watch::open_with`], but also receives metadata for each written key; see
@@ -121,7 +123,7 @@ impl Watch {
         keys: KeyRange,
         from: Option<Index>,
     ) -> Result<Watch, WatchError> {
-        Watch::open_with_seed(setup, WatchQuery { keys, is_detailed: true }, from, rand::random())
+        Watch::open_query(setup, WatchQuery { keys, is_detailed: true }, from)
     }
 
     /// Starts a watch now, at the first responsive endpoint instead of a random one. Benchmarks
@@ -130,6 +132,23 @@ impl Watch {
     pub fn open_in_order(setup: ClientSetup, keys: KeyRange) -> Result<Watch, WatchError> {
         let seed = 0;
         Watch::open_with_seed(setup, WatchQuery { keys, is_detailed: false }, None, seed)
+    }
+
+    fn open_query(
+        setup: ClientSetup,
+        query: WatchQuery,
+        from: Option<Index>,
+    ) -> Result<Watch, WatchError> {
+        let mut watch = Watch::open_with_seed(setup, query, from, rand::random())?;
+        if from.is_none() && watch.options.consistency != Consistency::Stale {
+            // The node begins after the entry that it has applied, which may not be the latest.
+            let setup = watch.options.clone().with_auth(watch.link.handshake.auth());
+            let mut client = Client::from_setup(setup);
+            client.dispatcher.finder = watch.link.finder.clone();
+            let request = ClientRequest::probe_read(Consistency::Linearizable);
+            watch.link.call.skip_through(client.read(request, |_| Ok(()))?.read_index);
+        }
+        Ok(watch)
     }
 
     fn open_with_seed(
@@ -205,8 +224,7 @@ impl Watch {
     }
 
     /// The first entry whose changes haven't all been reported. Another watch can resume there,
-    /// even in another process. Any changes of that entry that were already reported are then
-    /// reported again.
+    /// even in another process.
     #[must_use]
     pub fn next_index(&self) -> Index {
         self.link.call.next_index().expect("an open watch knows its start index")

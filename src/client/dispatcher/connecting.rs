@@ -17,6 +17,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         self.route =
             route.unwrap_or_else(|| self.handshake.routes().preferred_route(&self.endpoint));
         self.connection = None;
+        self.dial_count += 1;
         self.state = DispatchState::Connecting { until };
         DialRequest { address: self.route.address.clone(), deadline: until }
     }

@@ -24,6 +24,7 @@ mod receiving;
 mod sending;
 mod stall;
 mod stranded;
+mod streams;
 mod timeouts;
 mod write_limit;
 
@@ -34,13 +35,12 @@ use std::time::Duration;
 
 use raft_model::Time;
 use raft_ops::config::Address;
-use raft_wire::ReplyBody;
+use raft_wire::{Reply, ReplyBody};
 
 pub(super) use self::detached::DetachedConnection;
 use self::in_flight::InFlight;
 use self::members::MemberTracker;
-#[cfg(feature = "tokio")]
-pub(super) use self::members::SharedEndpoints;
+pub(super) use self::members::{MEMBERS_REFRESH_INTERVAL, MemberList};
 pub(super) use self::pending_request::OrphanedWrite;
 use self::pending_request::PendingRequest;
 use self::stall::StallDetector;
@@ -83,6 +83,8 @@ pub struct Dispatcher<S, T> {
     fallback_route: Option<Route>,
     /// `Some` from [`Dispatcher::on_dialed`] on, so the handshake may still be in progress.
     pub(super) connection: Option<Connection<S>>,
+    /// The number of dials so far, which identifies the connection.
+    dial_count: u64,
     /// Whether a request has timed out on the connection, which is then closed once nothing is in
     /// flight. The node may have stopped reading, and further requests would pile up.
     is_draining: bool,
@@ -115,6 +117,8 @@ pub struct Dispatcher<S, T> {
     /// Writes that were rejected because their session ended, and that the pipeline may resend in a
     /// new session.
     pub(super) orphaned_writes: Vec<OrphanedWrite<T>>,
+    /// The replies that belong to no pending request. `Some` once a stream has been opened.
+    stream_replies: Option<Vec<Reply>>,
     /// `Some` if the client follows membership changes.
     members: Option<MemberTracker>,
     /// Whether the event loop can drive a second dispatcher, which it takes from `stranded`.
@@ -186,6 +190,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             options,
             handshake,
             connection: None,
+            dial_count: 0,
             is_draining: false,
             state: DispatchState::Searching,
             retry_target: None,
@@ -200,6 +205,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             completed: VecDeque::new(),
             detached_connection: None,
             orphaned_writes: Vec::new(),
+            stream_replies: None,
             members: None,
             can_strand_writes: false,
             stranded: None,
@@ -260,7 +266,6 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     /// Drops the cancelled requests that [`Dispatcher::send`] would send now. A search for a node
     /// isn't interrupted, because callers with short timeouts would otherwise never get a
     /// connection.
-    #[cfg(feature = "tokio")]
     pub(super) fn cancel_unsent(&mut self, is_cancelled: impl Fn(&T) -> bool) {
         if matches!(self.state, DispatchState::Backoff { .. } | DispatchState::Connecting { .. }) {
             return;
@@ -433,6 +438,9 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     /// Chooses the next step while nothing is in flight: send on the open connection, dial another
     /// node, back off, or fail all requests.
     fn select_node(&mut self, now: Time) -> Option<DialRequest> {
+        if self.connection.is_none() {
+            self.adopt_members();
+        }
         self.adopt_known_leader();
         // Use the request with the latest deadline. After a long outage the oldest request is
         // always about to time out, and would never leave enough time for a handshake.

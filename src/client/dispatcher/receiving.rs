@@ -37,9 +37,12 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             if let (MEMBERS_REQUEST_ID, ReplyBody::Status(status)) = (id, &body) {
                 self.update_members(status);
             }
-            // Ignore late replies, which match no in-flight attempt.
+            // Late replies and those of streams match no in-flight attempt.
             let position = self.requests.binary_search_by_key(&id, |request| request.id).ok();
             let Some(index) = position.filter(|index| self.requests[*index].is_in_flight()) else {
+                if let Some(replies) = &mut self.stream_replies {
+                    replies.push(Reply { id, body });
+                }
                 continue;
             };
             self.last_reply = LastReplyTime::JustNow;

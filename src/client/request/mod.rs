@@ -69,11 +69,13 @@ impl ClientRequest {
 
     /// The requests of `connect`. The read checks the credentials, and binds the client to its
     /// cluster. The dispatcher then asks for the members along with the ping.
-    pub(super) fn first_contact(
-        consistency: Consistency,
-    ) -> Result<[ClientRequest; 2], ClientError> {
-        let read = ClientRequest::query(&Query::Session { name: b"client" }, consistency)?;
-        Ok([read, ClientRequest::ping()])
+    pub(super) fn first_contact(consistency: Consistency) -> [ClientRequest; 2] {
+        [ClientRequest::probe_read(consistency), ClientRequest::ping()]
+    }
+
+    /// A small read that needs no permission, for its read index or to find a working node.
+    pub(super) fn probe_read(consistency: Consistency) -> ClientRequest {
+        ClientRequest::query(&Query::Session { name: b"client" }, consistency).expect("it is small")
     }
 
     /// The opening time in a request that opens a session with a nonce.

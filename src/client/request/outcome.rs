@@ -129,6 +129,20 @@ impl ClientError {
         ClientError::Unknown(Box::new(UnknownOutcomeError { doubt: reason, tried: attempts }))
     }
 
+    /// The error of a call that had no effect, because the client's runtime or thread has stopped.
+    pub(crate) fn client_stopped() -> ClientError {
+        ClientError::rejected(RejectionReason::CannotConnect, Vec::new())
+    }
+
+    /// Copies the error, for calls that have shared a request.
+    pub(crate) fn duplicate(&self) -> ClientError {
+        let attempts = self.attempts().to_vec();
+        match self {
+            ClientError::Refused(error) => ClientError::rejected(error.reason.clone(), attempts),
+            ClientError::Unknown(error) => ClientError::unknown(error.doubt.clone(), attempts),
+        }
+    }
+
     /// Whether a node sent a response that doesn't match the request. Nothing else on that
     /// connection can be trusted.
     #[must_use]

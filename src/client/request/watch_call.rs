@@ -30,10 +30,8 @@ pub struct WatchCall {
     /// The first entry whose changes haven't all been received. `None` if the watch starts now and
     /// no node has reported the current index yet.
     next_index: Option<Index>,
-    /// The number of changes of entry `next_index` that were already received.
-    delivered_in_entry: usize,
-    /// How many of those changes the current node is still going to resend.
-    duplicates_to_skip: usize,
+    /// The changes of entry `next_index` that the current node has sent so far.
+    partial_entry: Vec<(KeyEvent, Option<KeyDetails>)>,
     /// The cluster that the entries belong to, with its epoch.
     cluster: Option<(ClusterId, Epoch)>,
     state: WatchState,
@@ -134,11 +132,16 @@ impl WatchCall {
             query,
             details: Vec::new(),
             next_index: from,
-            delivered_in_entry: 0,
-            duplicates_to_skip: 0,
+            partial_entry: Vec::new(),
             cluster: None,
             state: WatchState::Inactive,
         }
+    }
+
+    /// Reports no further changes of the entries up to `index`.
+    pub(crate) fn skip_through(&mut self, index: Index) {
+        self.next_index = self.next_index.max(Some(index.next()));
+        self.partial_entry.retain(|(event, _)| event.index > index);
     }
 
     #[cfg(feature = "tokio")]
@@ -252,7 +255,7 @@ impl WatchCall {
             CallAction::Send { until } => return WatchAction::Send { until },
             CallAction::Pause { until } => return WatchAction::Pause { until },
             CallAction::End(Ok(ReplyBody::Events { through, events })) => {
-                self.duplicates_to_skip = self.delivered_in_entry;
+                self.partial_entry.clear();
                 return self.handle_events(now, through, &events);
             }
             CallAction::End(Ok(ReplyBody::Gone { first })) => {
@@ -299,31 +302,25 @@ impl WatchCall {
         Ok(events.map(|event| DetailedEvent { event, written: None }).collect())
     }
 
-    /// Decodes the changes in a reply, skips duplicates, and advances the resume position. The
-    /// reply completes all entries up to `through`, and may have some changes of the next entry.
+    /// Decodes the changes in a reply, and advances the resume position. The reply completes all
+    /// entries up to `through`. Any changes of the next entry are held back until it is complete.
     fn take_new_events(
         &mut self,
         through: Index,
         events: &[u8],
     ) -> Result<WatchBatch, DecodeError> {
         let next_index = self.next_index.unwrap_or(through.next());
-        let mut new_events = Vec::new();
-        self.details.clear();
-        for DetailedEvent { event, written: details } in self.decode_events(events)? {
-            let is_duplicate = event.index == next_index && self.duplicates_to_skip > 0;
-            if is_duplicate {
-                self.duplicates_to_skip -= 1;
-            } else if event.index >= next_index {
-                new_events.push(KeyEvent::from(event));
-                self.details.push(details.map(KeyDetails::from));
+        for DetailedEvent { event, written } in self.decode_events(events)? {
+            if event.index >= next_index {
+                self.partial_entry.push((KeyEvent::from(event), written.map(KeyDetails::from)));
             }
         }
-        if through >= next_index {
-            (self.delivered_in_entry, self.duplicates_to_skip) = (0, 0);
-        }
         self.next_index = Some(next_index.max(through.next()));
-        self.delivered_in_entry += new_events.iter().filter(|event| event.index > through).count();
-        Ok(WatchBatch { events: new_events, through })
+        let complete_count =
+            self.partial_entry.partition_point(|(event, _)| event.index <= through);
+        let (events, details) = self.partial_entry.drain(..complete_count).unzip();
+        self.details = details;
+        Ok(WatchBatch { events, through })
     }
 }
 

@@ -26,6 +26,11 @@ impl ClusterBinding {
         ClusterBinding { id: Arc::new(cluster.into()), ..ClusterBinding::default() }
     }
 
+    /// Whether one binding is a clone of the other.
+    pub(crate) fn is_same(&self, other: &ClusterBinding) -> bool {
+        Arc::ptr_eq(&self.id, &other.id)
+    }
+
     pub(crate) fn id(&self) -> Option<ClusterId> {
         self.id.get().copied()
     }

@@ -18,7 +18,11 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_IDLE_TIME: Duration = Duration::from_secs(30);
 
 pub(crate) fn random_name() -> String {
-    format!("client-{:032x}", rand::random::<u128>())
+    name_from(rand::random())
+}
+
+pub(crate) fn name_from(random: u128) -> String {
+    format!("client-{random:032x}")
 }
 
 /// Turns the failure to open a session into the failure of the write that waited for it, and so was

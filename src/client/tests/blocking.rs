@@ -395,7 +395,7 @@ fn disconnected_watch(timeout: Duration) -> (FakeNode, Watch) {
         Reaction::Reply(ReplyBody::Events { through: Index(through), events: Bytes::new() })
     });
     let options = Options { timeout, ..Options::new(vec![start_slow_proxy(&node)]) };
-    let watch = Watch::open(options, KeyRange::all(), None).unwrap();
+    let watch = Watch::open(options, KeyRange::all(), Some(Index(6))).unwrap();
     assert_eq!(watch.next_index(), Index(6));
     node.close_connections();
     (node, watch)

@@ -222,21 +222,19 @@ mod asynchronous {
         assert_eq!(node.command_names(), ["session_open", "put"]);
     }
 
-    /// Each scan finds a later version of one key. Each watch is accepted and cut off, and can't
-    /// resume.
+    /// Each scan finds a later version of one key. No watch can resume.
     fn start_forgetful_node() -> FakeNode {
-        let (mut version, mut can_watch) = (0, true);
+        let mut version = 0;
         FakeNode::start(move |request| match &request.body {
             RequestBody::Read { query, .. }
                 if matches!(Query::decode(query), Ok(Query::Scan(_))) =>
             {
-                (version, can_watch) = (version + 1, true);
+                version += 1;
                 let item = PageItem { key: b"k", value: Some(b"v"), version, mod_index: Index(2) };
                 reply_to_read(1, &Response::Page { items: vec![item], cursor: None })
             }
-            RequestBody::Watch { .. } if std::mem::take(&mut can_watch) => {
-                let events = ReplyBody::Events { through: Index(9), events: Bytes::new() };
-                Reaction::ReplyThenDisconnect(events)
+            RequestBody::Watch { from: None, .. } => {
+                Reaction::Reply(ReplyBody::Events { through: Index(9), events: Bytes::new() })
             }
             RequestBody::Watch { .. } => Reaction::Reply(ReplyBody::Gone { first: Index(99) }),
             _ => react_to_other(request),
@@ -248,6 +246,7 @@ mod asynchronous {
         let node = start_forgetful_node();
         let client = connect(&node).await;
         let mut watch = client.watch("k", WatchStart::Now).await.unwrap();
+        node.close_connections();
         assert!(matches!(watch.next().await, Some(Err(WatchError::Gone { .. }))));
         assert!(watch.next().await.is_none());
 
@@ -256,6 +255,7 @@ mod asynchronous {
             let update = watch.next().await.unwrap().unwrap();
             let WatchUpdate::Values { records, .. } = update else { panic!("{update:?}") };
             assert_eq!(records[0].version, version);
+            node.close_connections();
         }
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_model::Index;
-use raft_state::kv::{Command, PageItem, Query, Response};
+use raft_state::kv::{Command, Item, PageItem, Query, Response};
 use raft_wire::{ReplyBody, Request, RequestBody};
 
 use super::fake::{FakeNode, Reaction};
@@ -36,6 +36,11 @@ fn handle_request(request: &Request, has_predecessor: bool) -> Reaction {
                 77,
                 &Response::Session((name == PREDECESSOR_SESSION).then_some(OPEN_SESSION)),
             ),
+            Query::Get { .. } => {
+                let item = |index| Some(Item { value: b"", version: 1, mod_index: Index(index) });
+                let values = vec![item(5), item(4).filter(|_| has_predecessor)];
+                reply_to_read(77, &Response::Values(values))
+            }
             _ => {
                 let key = [b"l/", PREDECESSOR_SESSION].concat();
                 let waiter = |index| PageItem {

@@ -107,6 +107,8 @@ proptest! {
                 }
                 WatchAction::Told { told: batch, until } => {
                     delivered.extend(change_ids(&batch));
+                    let whole_count = changes.partition_point(|(index, _)| *index <= batch.through.0);
+                    prop_assert_eq!(delivered.len(), whole_count, "an entry was split");
                     WatchAction::Wait { until }
                 }
                 WatchAction::End(WatchError::Failed(_)) => watch.begin(&mut finder, now),
