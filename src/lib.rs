@@ -10,15 +10,17 @@
 //!
 //! ```
 //! # use raft_test_cluster::lone_node;
-//! use raft_node::client::Client;
+//! use raft_node::client::{Client, ClientError};
 //!
-//! let nodes = "10.0.0.1:3111,10.0.0.2:3111,10.0.0.3:3111";
-//! # let nodes = lone_node::start().0.to_string();
-//! let mut client = Client::connect(nodes)?;
-//! client.put(b"greeting", b"hello")?;
-//! let greeting = client.get_one(b"greeting")?.answer.expect("it was just written");
-//! assert_eq!(greeting.value, b"hello");
-//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! fn main() -> Result<(), ClientError> {
+//!     let nodes = "10.0.0.1:3111,10.0.0.2:3111,10.0.0.3:3111";
+//! #   let nodes = lone_node::start().0.to_string();
+//!     let mut client = Client::connect(nodes)?;
+//!     client.put(b"greeting", b"hello")?;
+//!     let greeting = client.get_one(b"greeting")?.answer.expect("it was just written");
+//!     assert_eq!(greeting.value, b"hello");
+//!     Ok(())
+//! }
 //! ```
 //!
 //! With the feature `tokio`, `client::AsyncClient` reads and writes in the same way. It also has
@@ -52,7 +54,6 @@
 //!
 //! ```
 //! # use raft_test_cluster::lone_node;
-//! use raft_node::client::AsyncClient;
 //! use raft_node::embedded::{Node, Options};
 //! use raft_node::machine::{Context, SerdeMachine};
 //!
@@ -84,7 +85,7 @@
 //! # let directory = temporary.path().join("data");
 //! let node = Node::<Counter>::start(Options::without_file(1, nodes, directory))?;
 //! # while node.client().query::<Counter>(&()).is_err() {}
-//! let client = AsyncClient::connect(&node).await?;
+//! let client = node.async_client();
 //! client.propose::<Counter>(&5).await?;
 //! assert_eq!(client.query::<Counter>(&()).await?.answer, 5);
 //! node.begin_shutdown();

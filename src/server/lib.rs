@@ -42,8 +42,7 @@ pub use io_trait::{
 pub use process::banner::StartupBanner;
 pub use process::banner::durability_warnings;
 pub use process::misplaced_data::holds_data;
-pub use process::signals::EmbeddedHooks;
-pub use process::signals::Signals;
+pub use process::signals::{EmbeddedHooks, EmbeddedRequest, Signals};
 pub use process::startup::find_node;
 pub use process::startup::{StartOptions, run, run_with_signals};
 pub use raft_ops::daemon::{SIGNAL_DEBOUNCE, TERMINAL_TARGET};

@@ -10,7 +10,7 @@ use std::time::Duration;
 use std::{fmt, mem, thread};
 
 use raft_model::Index;
-use raft_server::{ExitReason, LocalReads, MachineType};
+use raft_server::{EmbeddedRequest, ExitReason, LocalReads, MachineType};
 use raft_state::machine::Error;
 
 use super::monitor::Monitor;
@@ -115,6 +115,7 @@ impl<M> Node<M> {
     /// Never call this from the state machine, a read, or a callback in the
     /// [`Options`](super::Options): it would block the thread that it waits for.
     pub fn wait_for_applied(&self, index: Index, timeout: Duration) -> Result<(), WaitError> {
+        self.announce_wait(index);
         let applied = &self.progress.applied;
         WaitError::check(applied.wait_timeout(timeout, |applied| applied.result_for(index)))
     }
@@ -123,7 +124,14 @@ impl<M> Node<M> {
     /// future can be dropped at any time. Requires the `tokio` feature.
     #[cfg(feature = "tokio")]
     pub async fn applied(&self, index: Index) -> Result<(), NodeStoppedError> {
+        self.announce_wait(index);
         self.progress.applied.wait_async(|applied| applied.result_for(index)).await
+    }
+
+    fn announce_wait(&self, index: Index) {
+        if self.progress.applied.lock().index < index {
+            self.send_request(EmbeddedRequest::Awaits(index));
+        }
     }
 }
 

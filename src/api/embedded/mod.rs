@@ -29,7 +29,9 @@ use raft_model::log_target;
 use raft_model::{Index, NodeId, Term};
 use raft_ops::config::{LoadedConfig, NO_FILE};
 use raft_ops::daemon::EventSource;
-use raft_server::{BootstrapMode, EmbeddedHooks, ExitReason, MachineType, Signals, StartOptions};
+use raft_server::{
+    BootstrapMode, EmbeddedHooks, EmbeddedRequest, ExitReason, MachineType, Signals, StartOptions,
+};
 use raft_state::machine::custom::StateMachineAdapter;
 use raft_state::machine::{Machine, StateMachine};
 
@@ -148,8 +150,7 @@ pub struct Node<M> {
     /// One end of a socket pair. The event loop polls the other end, and shuts the node down when
     /// this end closes. Writing a byte only wakes the loop.
     control_socket: UnixStream,
-    /// Each request is a channel on which the event loop sends the metrics.
-    metrics_tx: Sender<Sender<String>>,
+    request_tx: Sender<EmbeddedRequest>,
     id: NodeId,
     thread: JoinHandle<()>,
     progress: Arc<Progress>,
@@ -180,7 +181,8 @@ impl<M: StateMachine> Node<M> {
     }
 }
 
-/// Lets `connect` take a node, whose addresses and credentials it then uses.
+/// Lets `connect` take a node, whose addresses and credentials it then uses. That call fails while
+/// the cluster has no leader, so prefer [`Node::client`].
 impl<M> IntoClientSetup for &Node<M> {
     fn into_client_setup(self) -> Result<ClientSetup, ClientError> {
         Ok(self.client_setup.clone())
@@ -225,8 +227,8 @@ impl<M> Node<M> {
         let system_error = |error| ExitReason::System { resource: "to start a node", error };
         let (control_socket, control_receiver) = UnixStream::pair().map_err(system_error)?;
         let (listening_tx, listening_rx) = channel();
-        let (metrics_tx, metrics_rx) = channel();
-        let signals = Signals::embedded(control_receiver, hooks, metrics_rx);
+        let (request_tx, request_rx) = channel();
+        let signals = Signals::embedded(control_receiver, hooks, request_rx);
         let id = local_node.id;
         let run = move || {
             let start_options = StartOptions {
@@ -247,7 +249,7 @@ impl<M> Node<M> {
         };
         let thread = spawn_event_loop(id, run, Arc::clone(&progress)).map_err(system_error)?;
         let node =
-            Node { control_socket, metrics_tx, id, thread, progress, client_setup, inspector };
+            Node { control_socket, request_tx, id, thread, progress, client_setup, inspector };
         if listening_rx.recv().is_ok() {
             return Ok(node);
         }
@@ -257,14 +259,14 @@ impl<M> Node<M> {
         Err(ExitReason::Clean.into())
     }
 
-    /// Creates a client without a session, and without waiting for a leader. For exactly-once
-    /// commands, pass the node to [`Client::connect`] instead.
+    /// Creates a client whose writes take effect exactly once, as after [`Client::connect`]. It
+    /// connects for its first request, so the cluster needn't be up yet.
     #[must_use]
     pub fn client(&self) -> Client {
-        Client::from_setup(self.client_setup.clone())
+        Client::managed(self.client_setup.clone())
     }
 
-    /// Creates an async cluster client. It starts at this node, and moves to the leader when it
+    /// Like [`Node::client`], but async. It starts at this node, and moves to the leader when it
     /// writes. Requires the `tokio` feature.
     ///
     /// # Panics
@@ -273,7 +275,7 @@ impl<M> Node<M> {
     #[cfg(feature = "tokio")]
     #[must_use]
     pub fn async_client(&self) -> raft_client::AsyncClient {
-        raft_client::AsyncClient::with_preferred_node(self.client_setup.clone(), Some(self.id))
+        raft_client::AsyncClient::managed_at(self.client_setup.clone(), Some(self.id))
     }
 
     /// The id of this node.
@@ -290,9 +292,14 @@ impl<M> Node<M> {
     #[must_use]
     pub fn metrics(&self) -> Option<String> {
         let (response_tx, response_rx) = channel();
-        self.metrics_tx.send(response_tx).ok()?;
-        self.wake_event_loop();
+        self.send_request(EmbeddedRequest::Metrics(response_tx));
         response_rx.recv().ok()
+    }
+
+    /// A node that has stopped drops the request.
+    fn send_request(&self, request: EmbeddedRequest) {
+        let _ = self.request_tx.send(request);
+        self.wake_event_loop();
     }
 
     fn wake_event_loop(&self) {

@@ -1,13 +1,15 @@
 //! A cluster of embedded nodes, for the tests of an application.
 
+use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 use std::{env, fs, io, thread};
 
 use raft_client::{Client, ClientSetup};
 use raft_ops::daemon::exit;
-use raft_server::ExitReason;
+use raft_server::{EmbeddedRequest, ExitReason};
 use raft_state::machine::{Error, Machine, StateMachine};
 use raft_storage::MACHINE_DIRECTORY;
 use socket2::{Domain, Socket, Type};
@@ -20,6 +22,9 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a restart waits for the node's port and directory. A child process that another test
 /// has forked holds both until its `exec`.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The exit code of a process that SIGKILL has ended.
+const CRASH_CODE: u8 = 128 + 9;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -43,7 +48,7 @@ type StartFn<M> = Box<dyn Fn(Options, &Path) -> Result<Node<M>, NodeStoppedError
 /// cluster.client().put(b"greeting", b"hello")?;
 ///
 /// let leader = cluster.wait_for_leader(Duration::from_secs(30))?;
-/// cluster.stop(leader)?;
+/// cluster.crash(leader)?;
 /// assert!(cluster.client().get_one(b"greeting")?.answer.is_some());
 /// cluster.restart(leader)?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -51,6 +56,7 @@ type StartFn<M> = Box<dyn Fn(Options, &Path) -> Result<Node<M>, NodeStoppedError
 pub struct TestCluster<M = ()> {
     /// Ordered by id. A stopped node is `None`.
     nodes: Vec<Option<Node<M>>>,
+    cut_off_ids: BTreeSet<u16>,
     client_setup: ClientSetup,
     hosts: Hosts<M>,
 }
@@ -105,7 +111,12 @@ impl<M> TestCluster<M> {
             .map_err(|error| ExitReason::System { resource: "a free port", error })?;
         let first_node = hosts.start_node(1)?;
         let client_setup = first_node.client_setup.clone();
-        let mut cluster = TestCluster { nodes: vec![Some(first_node)], client_setup, hosts };
+        let mut cluster = TestCluster {
+            nodes: vec![Some(first_node)],
+            cut_off_ids: BTreeSet::new(),
+            client_setup,
+            hosts,
+        };
         for id in 2..=node_count {
             cluster.nodes.push(Some(cluster.hosts.start_node(id)?));
         }
@@ -155,7 +166,8 @@ impl<M> TestCluster<M> {
         node
     }
 
-    /// Blocks until a node has a [`Leadership`](super::Leadership), and returns its id.
+    /// Blocks until a node has a [`Leadership`](super::Leadership), and returns its id. A node that
+    /// is [cut off](TestCluster::cut_off) doesn't count.
     ///
     /// # Errors
     ///
@@ -167,6 +179,7 @@ impl<M> TestCluster<M> {
             let mut leader = None;
             for node in self.nodes.iter().flatten() {
                 match node.wait_for_leadership(Duration::ZERO) {
+                    Ok(_) if self.cut_off_ids.contains(&node.id().number()) => {}
                     Ok(leadership) => leader = leader.max(Some((leadership.term(), node.id()))),
                     Err(WaitError::TimedOut) => {}
                     Err(error) => return Err(error),
@@ -180,8 +193,9 @@ impl<M> TestCluster<M> {
         }
     }
 
-    /// [Shuts a node down](Node::shut_down), and keeps its data. This is not a crash: a leader
-    /// transfers leadership first. Does nothing if you have already stopped the node.
+    /// [Shuts a node down](Node::shut_down), and keeps its data. Unlike in a
+    /// [crash](TestCluster::crash), a leader transfers leadership first.
+    /// Does nothing if you have already stopped the node.
     ///
     /// # Errors
     ///
@@ -193,7 +207,51 @@ impl<M> TestCluster<M> {
     #[track_caller]
     pub fn stop(&mut self, id: u16) -> Result<(), NodeStoppedError> {
         let position = self.position(id);
+        self.cut_off_ids.remove(&id);
         self.nodes[position].take().map_or(Ok(()), Node::shut_down)
+    }
+
+    /// Like [`TestCluster::stop`], but as if the node's process were killed: it completes no request
+    /// and transfers no leadership, and its connections close. What it has written stays on disk,
+    /// and its state machine is dropped.
+    #[track_caller]
+    pub fn crash(&mut self, id: u16) -> Result<(), NodeStoppedError> {
+        let Some(node) = &self.nodes[self.position(id)] else { return Ok(()) };
+        node.send_request(EmbeddedRequest::Crash);
+        let _ = node.wait();
+        self.stop(id).or_else(|error| if error.code == CRASH_CODE { Ok(()) } else { Err(error) })
+    }
+
+    /// Cuts a node off from the other nodes and from all clients, until you
+    /// [reconnect](TestCluster::reconnect) or restart it. It keeps running, and its connections stay
+    /// open but silent. [Local reads](Node::read) still work.
+    ///
+    /// # Panics
+    ///
+    /// As for [`TestCluster::node`].
+    #[track_caller]
+    pub fn cut_off(&mut self, id: u16) {
+        self.set_cut_off(id, true);
+        self.cut_off_ids.insert(id);
+    }
+
+    /// Ends a [cut](TestCluster::cut_off).
+    ///
+    /// # Panics
+    ///
+    /// As for [`TestCluster::node`].
+    #[track_caller]
+    pub fn reconnect(&mut self, id: u16) {
+        self.set_cut_off(id, false);
+        self.cut_off_ids.remove(&id);
+    }
+
+    #[track_caller]
+    fn set_cut_off(&self, id: u16, is_cut_off: bool) {
+        let (done_tx, done_rx) = channel();
+        self.node(id).send_request(EmbeddedRequest::SetCutOff(is_cut_off, done_tx));
+        // The event loop only drops the sender.
+        let _ = done_rx.recv();
     }
 
     /// [Stops](TestCluster::stop) a node if it is running, and starts it with the same address and
@@ -229,6 +287,8 @@ impl<M> TestCluster<M> {
 
 impl<M> Drop for TestCluster<M> {
     fn drop(&mut self) {
+        // A shutdown would wait for the silent nodes.
+        self.cut_off_ids.clone().into_iter().for_each(|id| self.reconnect(id));
         self.nodes.iter().flatten().for_each(Node::begin_shutdown);
         for node in self.nodes.drain(..).flatten() {
             // A test that cares about a node's failure calls `stop`.

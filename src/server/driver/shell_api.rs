@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use raft_consensus::Raft;
 use raft_model::events::LogEvent;
-use raft_model::{BootstrapEntry, LogTime, NodeId, PermissionEntries, Term, Time};
+use raft_model::{BootstrapEntry, Index, LogTime, NodeId, PermissionEntries, Term, Time};
 use raft_ops::config::MaxArchiveAge;
 use raft_state::machine::state::CommonState;
 use raft_storage::{LineageWork, MetadataUpdate, Quarantine};
@@ -171,6 +171,14 @@ impl Driver {
 
     pub(crate) fn schedule_local_reads(&mut self, reads: Arc<dyn LocalReads>) {
         self.execution.schedule_local_reads(reads);
+    }
+
+    /// An idle leader sends its commit index only with the next heartbeat, which a read brings
+    /// forward.
+    pub(crate) fn hasten_commit(&mut self, index: Index) {
+        if !self.consensus.is_leader() && self.consensus.raft().commit_index() < index {
+            self.replica.add_empty_read();
+        }
     }
 }
 

@@ -8,7 +8,7 @@ use std::os::unix::fs::FileExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, TryRecvError, channel};
+use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use mio::net::{TcpListener, TcpStream};
@@ -21,12 +21,13 @@ use raft_ops::daemon::{SIGNAL_DEBOUNCE, TERMINAL_TARGET};
 use raft_storage::{FileWork, LineageWork, LogWork};
 use raft_wire::{AdminRequest, EventPage};
 use rustix::time::{ClockId, clock_gettime};
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGKILL, SIGTERM};
 
 use super::certificates::{self, CERTIFICATE_CHECK_INTERVAL, CertificateCheck, CertificateWatcher};
+use super::cut_off::CutOff;
 use super::directory_watcher::DirectoryWatcher;
 use super::fd_limit::clamp_max_connections;
-use super::signals::Signals;
+use super::signals::{EmbeddedRequest, Signals};
 use super::threads::{ReportSender, WorkerThreads, resolve_address};
 use crate::connections::connection::{ConnectionId, DialTarget};
 use crate::connections::{sockets, tcp_info};
@@ -84,6 +85,7 @@ pub(super) struct LoopResources {
     notified_applied: Index,
     /// Whether standard error is a terminal.
     is_terminal: bool,
+    cut_off: Option<CutOff>,
 }
 
 /// The server's I/O interface, implemented with the real operating system.
@@ -137,6 +139,7 @@ pub(super) fn create_resources(
         notified_role: None,
         notified_applied: Index::ZERO,
         is_terminal,
+        cut_off: None,
     };
     Ok((resources, system_io))
 }
@@ -162,7 +165,9 @@ impl EventLoop {
         self.resources.signals.stopping_notifier()(&exit);
         let (_, term) = self.server.logger.role_and_term();
         self.resources.signals.notify_not_leader(term);
-        self.server.send_goodbyes(&exit);
+        if self.resources.cut_off.is_none() {
+            self.server.send_goodbyes(&exit);
+        }
         if self.resources.signals.owns_process() {
             match exit {
                 ExitReason::Clean if self.server.has_custom_machine() => self.drop_custom_machine(),
@@ -227,20 +232,8 @@ impl EventLoop {
             self.server.record_quarantines(quarantines);
         }
         self.server.start_iteration(timeout);
-        for event in events.iter() {
-            match event.token() {
-                LISTENER_TOKEN => self.server.on_listener_ready(),
-                WAKER_TOKEN => {}
-                SIGNALS_TOKEN => self.handle_signals()?,
-                _ if self.resources.http.handle_event(event) => {}
-                Token(id) => {
-                    let closed = event.is_read_closed() || event.is_error();
-                    let readable = event.is_readable() || closed;
-                    let readiness = Readiness { readable, closed, writable: event.is_writable() };
-                    self.server.on_readiness(ConnectionId(id), readiness);
-                }
-            }
-        }
+        self.handle_events(events)?;
+        let metrics_requests = self.handle_embedded_requests()?;
         while let Ok(report) = self.resources.reports.try_recv() {
             self.server.handle_report(report)?;
         }
@@ -263,10 +256,60 @@ impl EventLoop {
                 server.driver().and_then(Driver::replay_progress).map(|replay| replay.to_string());
             http::respond(endpoint, progress.as_deref(), || server.not_ready_reason(), view)
         });
-        self.resources.signals.serve_metrics_requests(|| http::metrics_page(&view()));
+        let mut page = None;
+        for response_tx in metrics_requests {
+            // The caller is waiting for the response, so this doesn't fail.
+            let _ =
+                response_tx.send(page.get_or_insert_with(|| http::metrics_page(&view())).clone());
+        }
         self.check_certificates();
         self.notify_service_manager();
         Ok(())
+    }
+
+    fn handle_events(&mut self, events: &Events) -> Result<(), ExitReason> {
+        for event in events {
+            match event.token() {
+                LISTENER_TOKEN if self.resources.cut_off.is_none() => {
+                    self.server.on_listener_ready()
+                }
+                LISTENER_TOKEN | WAKER_TOKEN => {}
+                SIGNALS_TOKEN => self.handle_signals()?,
+                _ if self.resources.http.handle_event(event) => {}
+                Token(id) => {
+                    let closed = event.is_read_closed() || event.is_error();
+                    let readable = event.is_readable() || closed;
+                    let readiness = Readiness { readable, closed, writable: event.is_writable() };
+                    match &mut self.resources.cut_off {
+                        None => self.server.on_readiness(ConnectionId(id), readiness),
+                        Some(cut_off) => cut_off.hold_back(ConnectionId(id), readiness),
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the requests for metrics, which are served at the end of the iteration.
+    fn handle_embedded_requests(&mut self) -> Result<Vec<Sender<String>>, ExitReason> {
+        let (mut metrics_requests, cut_off) = (Vec::new(), &mut self.resources.cut_off);
+        for request in self.resources.signals.take_requests() {
+            match request {
+                EmbeddedRequest::Metrics(response_tx) => metrics_requests.push(response_tx),
+                EmbeddedRequest::Awaits(index) => self.server.hasten_commit(index),
+                EmbeddedRequest::SetCutOff(true, _done) => {
+                    cut_off.get_or_insert_with(|| CutOff::start(&mut self.server));
+                }
+                EmbeddedRequest::SetCutOff(false, _done) => {
+                    cut_off.take().into_iter().for_each(|cut_off| cut_off.end(&mut self.server));
+                }
+                EmbeddedRequest::Crash => {
+                    cut_off.get_or_insert_default();
+                    return Err(ExitReason::Forced { signal: SIGKILL });
+                }
+            }
+        }
+        Ok(metrics_requests)
     }
 
     fn notify_applied(&mut self) {

@@ -2,7 +2,8 @@
 
 pub(super) mod banner;
 pub(super) mod certificates;
-pub(super) mod directory_watcher;
+pub(super) mod cut_off;
+mod directory_watcher;
 pub(super) mod event_loop;
 pub(super) mod fd_limit;
 pub(super) mod misplaced_data;

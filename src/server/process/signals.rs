@@ -1,7 +1,7 @@
 //! Buffers signals from process start until the event loop handles them.
 //!
 //! An *embedded* node runs inside another application and receives no signals. `Signals` is then
-//! its whole link to that application: a stop socket, callbacks, local reads and metrics requests.
+//! its whole link to that application: a stop socket, callbacks, local reads and other requests.
 
 use std::io;
 use std::mem;
@@ -38,6 +38,19 @@ pub struct EmbeddedHooks {
     pub on_stopping: StoppingHook,
 }
 
+/// A request of the embedding application. It wakes the event loop after sending one.
+#[derive(Debug)]
+pub enum EmbeddedRequest {
+    /// Send the metrics page to this channel.
+    Metrics(Sender<String>),
+    /// The application waits for this entry to be applied.
+    Awaits(Index),
+    /// Cut the node off from the network, or end that. The sender is dropped once that is done.
+    SetCutOff(bool, Sender<()>),
+    /// Exit without a shutdown, and without telling anybody.
+    Crash,
+}
+
 type StoppingHook = Arc<dyn Fn(&ExitReason) + Send + Sync>;
 
 enum SignalSource {
@@ -49,9 +62,7 @@ enum SignalSource {
         /// sets this field to `None`.
         stop_socket: Option<UnixStream>,
         hooks: EmbeddedHooks,
-        /// The response channels of metrics requests. The application writes a byte to
-        /// `stop_socket` after each request.
-        metrics_requests: Receiver<Sender<String>>,
+        requests: Receiver<EmbeddedRequest>,
         /// The last argument of `on_ready_term`.
         ready_term: Option<Term>,
     },
@@ -75,12 +86,12 @@ impl Signals {
     pub fn embedded(
         stop_socket: UnixStream,
         hooks: EmbeddedHooks,
-        metrics_requests: Receiver<Sender<String>>,
+        requests: Receiver<EmbeddedRequest>,
     ) -> Signals {
         let source = SignalSource::Embedded {
             stop_socket: Some(stop_socket),
             hooks,
-            metrics_requests,
+            requests,
             ready_term: None,
         };
         Signals { source, pending: Vec::new() }
@@ -142,20 +153,10 @@ impl Signals {
         }
     }
 
-    /// Responds to the embedding application's pending metrics requests.
-    pub(super) fn serve_metrics_requests(&self, render_page: impl FnOnce() -> String) {
-        let SignalSource::Embedded { metrics_requests, .. } = &self.source else { return };
-        // Collect first, so that a caller that immediately sends another request can't stall the
-        // loop iteration.
-        let response_senders: Vec<Sender<String>> = metrics_requests.try_iter().collect();
-        if response_senders.is_empty() {
-            return;
-        }
-        let page = render_page();
-        for response_sender in response_senders {
-            // The caller is waiting for the response, so this doesn't fail.
-            let _ = response_sender.send(page.clone());
-        }
+    /// Takes the embedding application's pending requests.
+    pub(super) fn take_requests(&self) -> Vec<EmbeddedRequest> {
+        let SignalSource::Embedded { requests, .. } = &self.source else { return Vec::new() };
+        requests.try_iter().collect()
     }
 
     /// Registers the source, so that a signal wakes the event loop.

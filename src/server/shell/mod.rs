@@ -33,11 +33,12 @@ mod serving;
 mod shutdown;
 mod teardown;
 
+use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use raft_client::tls::Credentials;
-use raft_model::{NodeId, StartNumber, Time};
+use raft_model::{Index, NodeId, StartNumber, Time};
 use raft_ops::config::{Config, StorageClass};
 
 pub use self::flush::SendQueueStats;
@@ -222,6 +223,13 @@ impl<I: Io> Server<I> {
         }
     }
 
+    /// Makes a follower learn soon whether the entry at `index` is committed.
+    pub(crate) fn hasten_commit(&mut self, index: Index) {
+        if let NodePhase::Serving(serving) = &mut self.phase {
+            serving.driver.hasten_commit(index);
+        }
+    }
+
     pub(crate) const fn config(&self) -> &Config {
         self.settings.config()
     }
@@ -320,6 +328,16 @@ impl<I: Io> Server<I> {
                 self.connections.mark_dirty(id);
             }
         }
+    }
+
+    /// Forgets which sockets are ready, so that none is used until its next event.
+    pub(crate) fn take_readiness(&mut self) -> Vec<(ConnectionId, Readiness)> {
+        let connections = self.connections.iter_mut().map(|(id, connection)| {
+            let (readable, writable) =
+                (mem::take(&mut connection.is_readable), mem::take(&mut connection.is_writable));
+            (*id, Readiness { readable, closed: false, writable })
+        });
+        connections.collect()
     }
 
     /// Handles a result from a worker thread.

@@ -123,3 +123,68 @@ fn node_ids_start_at_one() {
     assert!(!cluster.node(1).read(|machine| machine.is_broken).unwrap());
     let _ = cluster.node(0);
 }
+
+#[tokio::test]
+async fn clients_of_a_node_lose_no_command_when_the_leader_crashes() {
+    deadline::start();
+    let mut cluster = TestCluster::start_with(3, &[], Counter::open).unwrap();
+    let leader = cluster.wait_for_leader(WAIT_TIMEOUT).unwrap();
+    let follower = cluster.node(leader % 3 + 1);
+    let (client, mut blocking) = (follower.async_client(), follower.client());
+    increment(&mut blocking);
+    let count_to_40 = |_| {
+        let client = client.clone();
+        async move {
+            for _ in 0..40 {
+                client.propose_bytes("counter", b"0").await.unwrap();
+            }
+        }
+    };
+    let tasks = tokio::task::JoinSet::from_iter((0..50).map(count_to_40));
+    client.propose_bytes("counter", b"0").await.unwrap();
+    let term = cluster.node(leader).wait_for_leadership(WAIT_TIMEOUT).unwrap().term();
+
+    cluster.crash(leader).unwrap();
+    cluster.crash(leader).unwrap();
+    tasks.join_all().await;
+    assert_eq!(increment(&mut blocking), 2003);
+    assert!(blocking.status().unwrap().term > term);
+    cluster.restart(leader).unwrap();
+}
+
+#[test]
+fn node_that_is_cut_off_hears_nothing_until_it_is_reconnected() {
+    deadline::start();
+    let mut cluster = TestCluster::start_with(3, &[], Counter::open).unwrap();
+    let mut client = cluster.client();
+    let old_leader = cluster.wait_for_leader(WAIT_TIMEOUT).unwrap();
+    let first = client.propose_bytes("counter", b"0").unwrap().id.index;
+    cluster.node(old_leader).wait_for_applied(first, WAIT_TIMEOUT).unwrap();
+
+    cluster.cut_off(old_leader);
+    assert_ne!(cluster.wait_for_leader(WAIT_TIMEOUT).unwrap(), old_leader);
+    let second = client.propose_bytes("counter", b"0").unwrap().id.index;
+    let address =
+        cluster.addresses().split(',').nth(usize::from(old_leader) - 1).map(Endpoint::parse);
+    let timeout = std::time::Duration::from_millis(300);
+    let options = Options { timeout, fixed: true, ..Options::new(vec![address.unwrap().unwrap()]) };
+    Client::new(options).ping().unwrap_err();
+    assert_eq!(cluster.node(old_leader).read(|counter| counter.value).unwrap(), 1);
+
+    cluster.reconnect(old_leader);
+    cluster.node(old_leader).wait_for_applied(second, WAIT_TIMEOUT).unwrap();
+}
+
+#[test]
+fn follower_applies_an_awaited_entry_without_waiting_for_a_heartbeat() {
+    // If each write waited for a heartbeat, the test would exceed its deadline.
+    deadline::start_with_timeout(std::time::Duration::from_secs(120));
+    let settings = ["Cluster.ElectionTimeout=3s", "Cluster.HeartbeatInterval=1s"];
+    let cluster = TestCluster::start_with(3, &settings, Counter::open).unwrap();
+    let follower = cluster.node(cluster.wait_for_leader(WAIT_TIMEOUT).unwrap() % 3 + 1);
+    let mut client = follower.client();
+    for _ in 0..300 {
+        let index = client.propose_bytes("counter", b"0").unwrap().id.index;
+        follower.wait_for_applied(index, WAIT_TIMEOUT).unwrap();
+    }
+}

@@ -28,6 +28,8 @@ pub(super) struct PendingReads {
     open_group: Vec<ClientRead>,
     /// Like `open_group`, for lease reads.
     open_lease_group: Vec<ClientRead>,
+    /// Whether to submit `open_group` even if it is empty.
+    pub(super) has_empty_read: bool,
     /// Groups that are waiting for their read index, in ascending order of group id.
     unconfirmed: VecDeque<(u64, Vec<ClientRead>)>,
     next_group_id: u64,
@@ -84,7 +86,8 @@ impl PendingReads {
         let is_lease_group = !self.open_lease_group.is_empty();
         let open_group =
             if is_lease_group { &mut self.open_lease_group } else { &mut self.open_group };
-        if open_group.is_empty() {
+        let has_empty_read = !is_lease_group && mem::take(&mut self.has_empty_read);
+        if open_group.is_empty() && !has_empty_read {
             return None;
         }
         let group = mem::replace(open_group, self.spare_groups.pop().unwrap_or_default());

@@ -51,6 +51,11 @@ impl Replica {
         }
     }
 
+    /// Makes this iteration request a read index, even if no client needs one.
+    pub(crate) const fn add_empty_read(&mut self) {
+        self.reads.has_empty_read = true;
+    }
+
     /// Requests one read index from the core for this iteration's reads. Returns whether there were
     /// any.
     pub(crate) fn request_read_index(&mut self, consensus: &mut RaftHandle) -> bool {
