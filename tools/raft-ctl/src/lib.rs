@@ -32,9 +32,9 @@ const TRUTHY_VALUES: &[&str] = &["1", "y", "yes", "t", "true", "on"];
 
 /// Parses the command line and runs the command.
 pub fn run() -> ExitCode {
-    // `lock` and `elect` start this program again as a watchdog process, which has no ordinary
+    // `lock` and `elect` start this program again as a helper process, which has no ordinary
     // command line.
-    if let Some(exit) = commands::run_as_watchdog() {
+    if let Some(exit) = commands::run_as_watchdog().or_else(commands::run_as_lock_cleaner) {
         return exit;
     }
     let args: Vec<OsString> = std::env::args_os().collect();

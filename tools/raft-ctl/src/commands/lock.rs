@@ -27,6 +27,7 @@ use raft_state::kv::Operation;
 use serde_json::json;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 
+use super::lock_cleaner;
 use super::watchdog::{GRACE_PERIOD, SupervisedCommand};
 
 const POSSIBLE_LOSS_CAUSES: &str =
@@ -109,7 +110,7 @@ fn acquire_and_run(
     let mut lock = Lock::enqueue_with(setup, name, value, options.ttl).map_err(to_cli_error)?;
     let wait_result = wait_for_lock(&mut lock, options.wait, &stop_requested);
     if !matches!(wait_result, Ok(true)) {
-        let release_result = lock.release();
+        let release_result = release(lock, options.ttl);
         wait_result.and(release_result).map_err(to_cli_error)?;
         let message = if stop_requested.load(Ordering::Relaxed) {
             "stopped before the lock was held"
@@ -133,19 +134,23 @@ fn acquire_and_run(
     };
     let mut lock = held_lock.lock;
     let was_held = !matches!(run_result, Ok(None)) && confirm_held(&mut lock);
-    if Instant::now() < lock.alive_until() || was_held {
-        // Release even a lost lock: if its key was overwritten, the key still exists and blocks
-        // other clients.
-        let is_released = lock.release().is_ok();
-        if !is_released && was_held {
-            let ttl = output::format_duration(options.ttl);
-            output::print_note(&format!("the lock couldn't be released; it expires within {ttl}"));
-        }
+    if Instant::now() >= lock.alive_until() && !was_held {
+        // The cluster is probably unreachable. Even a lost lock may still have a key.
+        lock_cleaner::spawn(lock.key(), options.ttl);
+    } else if release(lock, options.ttl).is_err() && was_held {
+        let ttl = output::format_duration(options.ttl);
+        output::print_note(&format!("the lock couldn't be released; it expires within {ttl}"));
     }
     match run_result? {
         Some(exit) if was_held => Ok(exit),
         _ => Err(lock_lost_error()),
     }
+}
+
+/// Leaves the lock's queue, now or in the background.
+fn release(lock: Lock, ttl: Duration) -> Result<(), ClientError> {
+    let key = lock.key().to_vec();
+    lock.release().inspect_err(|_| lock_cleaner::spawn(&key, ttl))
 }
 
 /// Returns a flag that is set by the signals that would otherwise terminate the process, so that it

@@ -9,6 +9,7 @@ mod hash;
 mod health;
 mod history;
 mod lock;
+mod lock_cleaner;
 mod log_level;
 mod members;
 mod metrics;
@@ -30,6 +31,7 @@ mod wait;
 mod watchdog;
 mod write;
 
+pub(crate) use lock_cleaner::run as run_as_lock_cleaner;
 use raft_ctl_args::{Cli, Command, SnapshotCommand};
 use raft_ctl_bench::{self as bench, check};
 use raft_ctl_core::client_cache::ClientCache;
