@@ -246,3 +246,15 @@ fn empty_nodes_join_automatically() {
     let expected = ["adds an empty node by itself", "ends with an empty majority"];
     assert_reaches_markers(&[Fault::AutoJoins], &[Fault::Crashes], &expected);
 }
+
+#[test]
+fn guards_survive_cancellations_outages_and_restores() {
+    let expected = [
+        "cancels a call for a guard",
+        "has a call for a guard fail",
+        "loses a guard in an outage",
+        "loses a guard in a restore",
+        "passes locks on while a follower is silent",
+    ];
+    assert_reaches_markers(&[Fault::Guards], &[], &expected);
+}

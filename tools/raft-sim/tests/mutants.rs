@@ -24,7 +24,7 @@ fn workspace_root() -> PathBuf {
 
 /// The id prefix and the number of entries for each category in the catalogue of failures that
 /// mutants must cover: consensus, `AutoJoin`, identity, storage, the dispatcher, the Redis proxy,
-/// etcd watches, the archive, overload, the fast paths, and stale reads.
+/// etcd watches, the archive, the keeper, overload, the fast paths, and stale reads.
 const CATEGORIES: &[(char, u32)] = &[
     ('C', 73),
     ('J', 6),
@@ -34,6 +34,7 @@ const CATEGORIES: &[(char, u32)] = &[
     ('G', 8),
     ('W', 5),
     ('A', 5),
+    ('K', 9),
     ('O', 3),
     ('F', 5),
     ('R', 12),

@@ -43,6 +43,8 @@ pub(crate) enum SimEvent {
     GateTimer { index: usize, timer_generation: u64 },
     /// The timer of a source of load fires, unless it has been reset since.
     LoadTimer { index: usize, timer_generation: u64 },
+    /// The timer of a program with guards fires, unless it has been reset since.
+    ProgramTimer { index: usize, timer_generation: u64 },
     /// An overload starts among other faults.
     StartOverload,
     /// That overload ends.

@@ -12,6 +12,7 @@ mod event_queue;
 mod faults;
 #[cfg_attr(not(feature = "store"), path = "no_gates.rs")]
 mod gates;
+mod guards;
 mod host;
 mod invariants;
 mod network;
@@ -42,6 +43,7 @@ use self::faults::drills::DrillState;
 use self::faults::latecomer::Latecomer;
 use self::faults::slow_replays::SlowReplayState;
 use self::gates::Gates;
+use self::guards::Programs;
 use self::host::sim_io::SharedNetwork;
 use self::host::{HostState, SimHost};
 use self::invariants::forks::ForkChecker;
@@ -85,6 +87,7 @@ pub fn run(scenario: &Scenario, is_verbose: bool) -> RunReport {
         // An accident is a single operational mishap with disks or host names; see accidents.rs.
         (Some(accident), _) => sim.run_accident(accident),
         (None, Some(plan)) => sim.run_lone_overload(plan),
+        (None, None) if scenario.has_fault(Fault::Guards) => sim.run_guards(),
         (None, None) => sim.run_to_completion(),
     }
     if !sim.is_forked {
@@ -109,8 +112,8 @@ enum SimulationPhase {
 /// Creates the watch clients. Only some simulations have them, and never those that may lose
 /// committed data. Nor do those that measure throughput, since watches use the nodes' links too.
 fn create_watchers(scenario: &Scenario) -> Vec<Watcher> {
-    let has_watchers = Random::stream(scenario.seed, "watchers").permille(400)
-        && scenario.lone_overload().is_none();
+    let has_watchers =
+        Random::stream(scenario.seed, "watchers").permille(400) && scenario.has_usual_clients();
     let count =
         if has_watchers && scenario.limits_data_loss && scenario.runs_store() { 2 } else { 0 };
     (0..count).map(|index| Watcher::new(scenario, scenario.total_clients() + index)).collect()
@@ -139,6 +142,7 @@ struct Simulation {
     gates: Gates,
     /// The clients of an overload.
     load: Load,
+    programs: Programs,
     /// The watch clients. Their client indexes in the network follow those of `clients`.
     watchers: Vec<Watcher>,
     /// The clients that test permissions. Their client indexes follow those of `watchers`.
@@ -153,7 +157,8 @@ struct Simulation {
     /// `None` if the nodes run the key-value store.
     custom_machine: Option<CustomMachineHooks>,
     /// All entries that any node has written. They are recorded only if the final checks replay the
-    /// log: with a custom state machine, Redis or etcd workers, gates, or an overload.
+    /// log: with a custom state machine, Redis or etcd workers, gates, or an overload. The checks of
+    /// guards consume them.
     written_batches: Vec<Batch>,
     faults: FaultInjector,
     /// Failover drills: single faults that hit the leader of a healthy cluster.
@@ -215,6 +220,7 @@ impl Simulation {
             dispatchers: SharedDispatcher::create_all(scenario),
             gates: Gates::new(scenario),
             load: Load::new(scenario),
+            programs: Programs::default(),
             auth_clients: AuthClient::create_all(
                 scenario,
                 scenario.total_clients() + watchers.len(),
@@ -270,7 +276,7 @@ impl Simulation {
             self.log_event(Some(host_id), || "accepts no inbound connections".to_owned());
         }
         self.schedule_overload();
-        if self.scenario.accident().is_none() && self.scenario.lone_overload().is_none() {
+        if self.scenario.accident().is_none() && self.scenario.has_usual_clients() {
             self.queue.push(self.scenario.duration.as_nanos() as u64, SimEvent::Heal);
         }
         self.schedule_bootstrap_faults();
@@ -368,6 +374,9 @@ impl Simulation {
             SimEvent::LoadTimer { index, timer_generation } => {
                 self.on_load_timer(index, timer_generation)
             }
+            SimEvent::ProgramTimer { index, timer_generation } => {
+                self.on_program_timer(index, timer_generation)
+            }
             SimEvent::ExaminerTimer => self.on_examiner_timer(),
             SimEvent::StartOverload => self.start_overload(),
             SimEvent::EndOverload => self.end_overload(),
@@ -419,6 +428,9 @@ impl Simulation {
                     SocketOwner::Dispatcher(index) => self.run_dispatcher(index),
                     SocketOwner::Load(index) => {
                         self.wake_load_source(index, readiness.connection_id)
+                    }
+                    SocketOwner::Program(index) => {
+                        self.run_program(index, Some(readiness.connection_id))
                     }
                     SocketOwner::Gate(index) => self.wake_gate(index, readiness.connection_id),
                 }

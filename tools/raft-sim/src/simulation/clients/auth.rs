@@ -22,7 +22,7 @@ use super::connection::{ClientConnection, ConnectionEvent, Timer, endpoint};
 use crate::simulation::host::sim_io::SharedNetwork;
 use crate::simulation::random::Random;
 use crate::simulation::report::recorder;
-use crate::simulation::scenario::Scenario;
+use crate::simulation::scenario::{Fault, Scenario};
 
 const ADMIN_TOKEN: &[u8] = b"the token of root";
 
@@ -37,7 +37,8 @@ const RESPONSE_TIMEOUT_NANOS: u64 = 2_000_000_000;
 /// Whether this simulation has users. It has none if committed data may be lost, since permissions
 /// could be lost too.
 pub(super) fn has_users(scenario: &Scenario) -> bool {
-    let is_allowed = scenario.limits_data_loss && scenario.runs_store();
+    let is_allowed =
+        scenario.limits_data_loss && scenario.runs_store() && !scenario.has_fault(Fault::Guards);
     is_allowed && Random::stream(scenario.seed, "users").permille(250)
 }
 

@@ -13,7 +13,10 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_client::{ClientRequest, Dispatcher, Endpoint, HandshakeOptions, LeaderInfo, Options};
+use raft_client::{
+    ClientAuth, ClientRequest, DialRequest, Dispatcher, Endpoint, HandshakeOptions, LeaderInfo,
+    Options,
+};
 use raft_model::{StartNumber, Time};
 
 use super::auth::client_auth;
@@ -44,16 +47,18 @@ pub(crate) struct Submission {
 }
 
 /// A dispatcher and the state of its event loop.
-pub(crate) struct SharedDispatcher {
+pub(crate) struct SharedDispatcher<T = usize> {
     /// The dispatcher's identity in the simulated network, which wakes it on socket events.
     socket_owner: SocketOwner,
-    /// The dispatcher returns each result with the tag of its request, which here is the index of
-    /// the client.
-    pub(crate) dispatcher: Dispatcher<SimStream, usize>,
+    /// The dispatcher returns each result with the tag of its request, which by default is the
+    /// index of the client.
+    pub(crate) dispatcher: Dispatcher<SimStream, T>,
     /// Reports the leader to the dispatcher when its current node is unresponsive.
     leader_probe: Arc<SimLeaderProbe>,
     /// The socket that is connecting. Once connected, it is handed to the dispatcher.
     dialing_stream: Option<SimStream>,
+    /// The id of the latest connection.
+    connection_id: Option<usize>,
     /// The number of requests in flight. It is used only for the coverage marker that counts
     /// overlapping requests.
     in_flight_count: usize,
@@ -83,9 +88,20 @@ impl SharedDispatcher {
         socket_owner: SocketOwner,
         rng: &mut Random,
     ) -> SharedDispatcher {
+        SharedDispatcher::with_auth(scenario, socket_owner, &client_auth(scenario), rng)
+    }
+}
+
+impl<T> SharedDispatcher<T> {
+    pub(crate) fn with_auth(
+        scenario: &Scenario,
+        socket_owner: SocketOwner,
+        auth: &ClientAuth,
+        rng: &mut Random,
+    ) -> SharedDispatcher<T> {
         let options = Options::new(endpoints(scenario));
         let handshake = HandshakeOptions::new(Some("simulated"), StartNumber(rng.next_u64()));
-        let handshake = handshake.with_auth(&client_auth(scenario));
+        let handshake = handshake.with_auth(auth);
         let leader_probe = Arc::new(SimLeaderProbe::default());
         let dispatcher =
             Dispatcher::with_probe(options, handshake, rng.next_u64(), Some(leader_probe.clone()));
@@ -94,6 +110,7 @@ impl SharedDispatcher {
             dispatcher,
             leader_probe,
             dialing_stream: None,
+            connection_id: None,
             in_flight_count: 0,
             timer: Timer::default(),
         }
@@ -107,24 +124,36 @@ impl SharedDispatcher {
         now: u64,
     ) {
         let now = Time::from_nanos(now);
-        self.leader_probe.set_leader(leader);
-        self.finish_dialing();
+        self.prepare(leader);
         self.dispatcher.read();
         self.dispatcher.handle_timeout(now);
         // `send` returns an endpoint when the dispatcher needs a connection to it.
         while let Some(target) = self.dispatcher.send(now) {
-            // A request for a new connection means that the dispatcher has abandoned the one being
-            // dialed.
-            self.dialing_stream = None;
-            match dial(network, self.socket_owner, &target.address) {
-                Ok(stream) => self.dialing_stream = Some(stream),
-                Err(error) => self.dispatcher.on_dialed(Err(error)),
-            }
+            self.start_dialing(network, &target);
         }
     }
 
-    /// Passes the socket or the error to the dispatcher once the connection attempt has finished.
-    fn finish_dialing(&mut self) {
+    pub(crate) fn start_dialing(&mut self, network: &SharedNetwork, target: &DialRequest) {
+        // A request for a new connection means that the dispatcher has abandoned the one being
+        // dialed.
+        self.dialing_stream = None;
+        match dial(network, self.socket_owner, &target.address) {
+            Ok(stream) => {
+                self.connection_id = Some(stream.connection_id);
+                self.dialing_stream = Some(stream);
+            }
+            Err(error) => self.dispatcher.on_dialed(Err(error)),
+        }
+    }
+
+    pub(crate) fn has_dialed(&self, connection_id: usize) -> bool {
+        self.connection_id == Some(connection_id)
+    }
+
+    /// Tells the probe the leader, and passes the socket or the error to the dispatcher once the
+    /// connection attempt has finished.
+    pub(crate) fn prepare(&mut self, leader: Option<LeaderInfo>) {
+        self.leader_probe.set_leader(leader);
         let Some(stream) = self.dialing_stream.take() else { return };
         match stream.has_connected() {
             Ok(false) => self.dialing_stream = Some(stream),

@@ -53,7 +53,7 @@ impl Examiner {
     /// Returns `None` for the scenarios that measure what the cluster does undisturbed.
     pub(crate) fn new(scenario: &Scenario) -> Option<Examiner> {
         let rng = Random::stream(scenario.seed, "examiner");
-        (scenario.lone_overload().is_none() && scenario.accident().is_none())
+        (scenario.has_usual_clients() && scenario.accident().is_none())
             .then_some(Examiner { rng, examination: None })
     }
 }

@@ -377,7 +377,7 @@ impl Simulation {
         (!has_failed).then_some(()).ok_or_else(|| format!("expected that {description}"))
     }
 
-    pub(super) fn run_for(&mut self, duration: u64) {
+    pub(crate) fn run_for(&mut self, duration: u64) {
         self.run_until(duration, |_| false);
     }
 

@@ -331,6 +331,7 @@ impl Simulation {
             let will_replay_log = self.custom_machine.is_some()
                 || self.scenario.worker_count() > 0
                 || self.scenario.has_gates()
+                || self.scenario.has_fault(Fault::Guards)
                 || self.scenario.overload.is_some();
             self.written_batches.extend(batches.iter().filter(|_| will_replay_log).cloned());
         }

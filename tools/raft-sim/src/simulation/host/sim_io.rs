@@ -211,6 +211,7 @@ impl Io for SimIo {
             }
             SocketOwner::Gate(index) => SocketAddr::from(([10, 0, 3, index as u8 + 1], 40_000)),
             SocketOwner::Load(index) => SocketAddr::from(([10, 0, 4, index as u8 + 1], 40_000)),
+            SocketOwner::Program(index) => SocketAddr::from(([10, 0, 5, index as u8 + 1], 40_000)),
         };
         let (direction, inbound_tap) = match dialer {
             SocketOwner::Host(host_id) => {

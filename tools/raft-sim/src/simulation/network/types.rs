@@ -13,6 +13,8 @@ pub(crate) enum SocketOwner {
     Gate(usize),
     /// A client or gate that takes part in an overload.
     Load(usize),
+    /// A program that holds locks and ephemeral keys.
+    Program(usize),
 }
 
 /// The latency, bandwidth and fragmentation of the network.

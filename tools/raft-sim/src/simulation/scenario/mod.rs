@@ -15,9 +15,10 @@ use clap::ValueEnum;
 use raft_state::kv::FEATURE_LEVEL;
 
 pub(crate) use self::overload::{Bottleneck, GATE_BATCH_BYTES, OverloadPlan, SLOW_MACHINE_NAME};
+pub(crate) use self::sampling::generate_network_conditions;
 use self::sampling::{
-    choose_faults, choose_spare_count, generate_network_conditions, generate_short_log_settings,
-    generate_snapshot_settings, min_duration_secs,
+    choose_faults, choose_spare_count, generate_short_log_settings, generate_snapshot_settings,
+    min_duration_secs,
 };
 use super::network::NetworkConditions;
 use super::random::Random;
@@ -121,6 +122,9 @@ pub enum Fault {
     /// If this is the only fault, throughput and latency are checked. A list of allowed faults that
     /// names it enables it for every seed.
     Overloads,
+    /// Programs take locks and register ephemeral keys, and cancel their calls, through outages,
+    /// pauses and restores. Excludes all other faults and clients.
+    Guards,
 }
 
 /// The faults that a calm scenario (see `is_calm`) may have. It always has the first two, so that
@@ -160,7 +164,7 @@ impl Fault {
             Fault::AutoJoins => 120,
             // Most simulations should run only the newest version.
             Fault::Upgrades => 200,
-            Fault::Drills | Fault::Archives | Fault::Overloads => 40,
+            Fault::Drills | Fault::Archives | Fault::Overloads | Fault::Guards => 40,
             Fault::Accidents | Fault::Copies => 60,
             Fault::Gates => 250,
             Fault::Etcd | Fault::Priorities | Fault::SlowReplays => 300,
@@ -294,11 +298,12 @@ impl Scenario {
         let max_value_bytes = if is_write_heavy { segment_bytes / 4 } else { 2048 };
         let allows_long_history = faults.contains(&Fault::Etcd) && segment_bytes >= 64 << 10;
         let has_long_history = allows_long_history && Random::stream(seed, "history").permille(500);
+        let client_count = rng.between(2, 8) as usize * usize::from(faults != [Fault::Guards]);
         Scenario {
             seed,
             initial_nodes: overrides.node_count.unwrap_or(nodes),
             spare_nodes,
-            client_count: overrides.client_count.unwrap_or(rng.between(2, 8) as usize),
+            client_count: overrides.client_count.unwrap_or(client_count),
             duration: overrides.duration.unwrap_or(Duration::from_secs(seconds)),
             faults,
             limits_data_loss: !overrides.allows_any_data_loss,
@@ -375,6 +380,11 @@ impl Scenario {
     /// Whether the nodes run the key-value store.
     pub(super) const fn runs_store(&self) -> bool {
         self.machine_name.is_none()
+    }
+
+    /// Whether there may be clients that would disturb a scenario which measures times.
+    pub(super) fn has_usual_clients(&self) -> bool {
+        self.lone_overload().is_none() && !self.has_fault(Fault::Guards)
     }
 
     /// Whether nodes keep a long change history. If so, the etcd clients write large values.

@@ -35,7 +35,7 @@ pub(super) fn choose_faults(
         return (vec![Fault::Drills], false);
     }
     let uses_defaults = overrides.keeps_cluster_defaults();
-    let exclusive_faults = [Fault::Accidents, Fault::Archives, Fault::Copies];
+    let exclusive_faults = [Fault::Accidents, Fault::Archives, Fault::Copies, Fault::Guards];
     for fault in exclusive_faults {
         let is_requested = overrides.faults.as_deref() == Some(&[fault]);
         if uses_defaults && (is_requested || is_selected(&fault) && is_allowed(&fault)) {
@@ -101,6 +101,7 @@ pub(super) fn min_duration_secs(faults: &[Fault]) -> u64 {
     match faults {
         [Fault::Drills] => 60,
         [Fault::Archives] => 600,
+        [Fault::Guards] => 40,
         // A member is replaced only after some seconds of silence.
         _ if faults.contains(&Fault::AutoJoins) => 20,
         _ => 0,
@@ -135,7 +136,7 @@ pub(super) fn generate_short_log_settings(rng: &mut Random) -> SnapshotSettings 
     }
 }
 
-pub(super) fn generate_network_conditions(
+pub(crate) fn generate_network_conditions(
     rng: &mut Random,
     election_ms: u64,
     faults: &[Fault],
