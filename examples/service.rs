@@ -62,8 +62,9 @@ async fn run_jobs(client: AsyncClient, config: Config) -> Result<u64, Error> {
         let lock = client.lock("job", "", TTL).await?;
         let token = lock.token().to_string();
         tokio::select! {
-            result = client.put(b"last-job", token.as_bytes()) => { result?; }
+            biased;
             () = lock.lost() => return Err("the lock was lost".into()),
+            result = client.put(b"last-job", token.as_bytes()) => { result?; }
         }
         lock.release().await?;
     }

@@ -81,18 +81,15 @@ fn clients_outlive_all_their_initial_nodes() {
     let mut blocking = Client::connect(nodes(&cluster)).unwrap();
     let client = runtime.block_on(AsyncClient::connect(nodes(&cluster))).unwrap();
     let mut watch = runtime.block_on(client.watch("k", WatchStart::Now)).unwrap();
-    let mut read_with_both = || {
-        runtime.block_on(client.get_one(b"k")).unwrap();
-        blocking.get_one(b"k").unwrap();
-        blocking.options().endpoints.len()
-    };
+    let mut idle = Client::connect(nodes(&cluster)).unwrap();
+    let guard = runtime.block_on(client.put_ephemeral("g", "", Duration::from_secs(3600))).unwrap();
 
     start_joining_node(&mut cluster, 4);
     cluster.ctl(&format!("--yes members add {}", node_address(&cluster, 4)));
-    wait_until("the blocking client to learn of node 4", || read_with_both() == 4);
-    wait_until("the async client to learn of node 4", || {
-        read_with_both();
-        client.endpoints().len() == 4
+    wait_until("the idle async client to learn of node 4", || client.endpoints().len() == 4);
+    wait_until("the blocking client to learn of node 4", || {
+        blocking.get_one(b"k").unwrap();
+        blocking.options().endpoints.len() == 4
     });
     for id in 1..=3 {
         cluster.ctl(&format!("-e {} --yes members rm {id}", node_address(&cluster, 4)));
@@ -101,6 +98,8 @@ fn clients_outlive_all_their_initial_nodes() {
 
     assert_eq!(blocking.increment(b"k", 1).unwrap().answer.value, 1);
     assert_eq!(runtime.block_on(client.increment(b"k", 1)).unwrap().answer.value, 2);
+    assert!(idle.get_one(b"g").unwrap().answer.is_some());
+    runtime.block_on(guard.release()).unwrap();
     let update = runtime.block_on(watch.next()).unwrap().unwrap();
     assert!(matches!(update, WatchUpdate::Changes(batch) if batch.events[0].key == b"k"));
 }

@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use super::connect::nodes;
 
 /// Longer than a test may run.
-const FOREVER: Duration = Duration::from_secs(3600);
+pub(super) const FOREVER: Duration = Duration::from_secs(3600);
 
 async fn start() -> (Cluster, AsyncClient) {
     let cluster = Cluster::start_and_elect(&ClusterSpec::STABLE_LEADER);
@@ -19,8 +19,44 @@ async fn start() -> (Cluster, AsyncClient) {
     (cluster, client)
 }
 
-async fn wait_for_key_count(client: &AsyncClient, count: usize) {
-    while client.scan(&Scan::ALL).await.expect("failed to scan").answer.records.len() != count {}
+pub(super) async fn wait_for_key_count(client: &AsyncClient, count: usize) {
+    loop {
+        let (mut pages, mut found) = (client.pages(&Scan::ALL).await.expect("failed to scan"), 0);
+        while let Some(page) = pages.next().await {
+            found += page.expect("failed to scan").answer.records.len();
+        }
+        if found == count {
+            return;
+        }
+    }
+}
+
+#[tokio::test]
+async fn try_lock_takes_only_a_free_lock_and_leaves_nothing_otherwise() {
+    let (_cluster, client) = start().await;
+    assert_eq!(client.holder("l").await.unwrap(), None);
+    let lock = client.try_lock("l", "ann", FOREVER).await.unwrap().unwrap();
+    assert!(client.try_lock("l", "ben", FOREVER).await.unwrap().is_none());
+    assert_eq!(client.scan(&Scan::ALL).await.unwrap().answer.records.len(), 1);
+    let holder = client.holder("l").await.unwrap().unwrap();
+    assert_eq!((&holder.key[..], holder.mod_index.0), (lock.key(), lock.token()));
+    assert_eq!(holder.value.unwrap(), b"ann");
+    drop(lock);
+    assert!(client.try_lock("l", "ben", FOREVER).await.unwrap().is_some());
+}
+
+#[test]
+fn guard_is_lost_and_calls_fail_once_their_runtime_has_shut_down() {
+    let new_runtime = || tokio::runtime::Runtime::new().unwrap();
+    let runtime = new_runtime();
+    let (_cluster, client) = runtime.block_on(start());
+    let guard = runtime.block_on(client.put_ephemeral("k", "", FOREVER)).unwrap();
+    drop(runtime);
+    new_runtime().block_on(async {
+        guard.lost().await;
+        guard.release().await.unwrap_err();
+        client.lock("l", "", FOREVER).await.unwrap_err();
+    });
 }
 
 #[tokio::test]

@@ -3,7 +3,9 @@
 mod async_client;
 mod connect;
 pub(crate) mod coordination;
+mod guard_failures;
 mod guards;
 mod limits;
 mod watch;
+mod watch_starts;
 mod wrong_cluster;
