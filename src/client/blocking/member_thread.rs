@@ -1,6 +1,7 @@
 //! Follows membership changes for idle blocking clients, whose dispatchers run only during a call.
 //! The clients of one cluster share a thread and its connection.
 
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::thread;
 
@@ -17,6 +18,8 @@ static GROUPS: Mutex<Vec<Weak<ClientGroup>>> = Mutex::new(Vec::new());
 pub(super) struct ClientGroup {
     setup: ClientSetup,
     members: Arc<MemberList>,
+    /// Dropping it ends the thread's sleep.
+    _alive: Sender<()>,
 }
 
 impl Client {
@@ -36,11 +39,14 @@ impl Client {
         let mut groups = GROUPS.lock().unwrap_or_else(PoisonError::into_inner);
         groups.retain(|group| group.strong_count() > 0);
         let group = groups.iter().filter_map(Weak::upgrade).find(is_match).unwrap_or_else(|| {
-            let group = Arc::new(ClientGroup { setup: self.setup(), members: Arc::clone(members) });
+            let (setup, members, (_alive, alive)) = (self.setup(), Arc::clone(members), channel());
+            let group = Arc::new(ClientGroup { setup, members, _alive });
             let weak = Arc::downgrade(&group);
             groups.push(weak.clone());
             // Without the thread, the clients still learn of new members during their calls.
-            let _ = thread::Builder::new().name("members".to_owned()).spawn(move || follow(&weak));
+            let _ = thread::Builder::new()
+                .name("members".to_owned())
+                .spawn(move || follow(&weak, &alive));
             group
         });
         group.members.merge(members);
@@ -49,10 +55,9 @@ impl Client {
     }
 }
 
-fn follow(group: &Weak<ClientGroup>) {
+fn follow(group: &Weak<ClientGroup>, alive: &Receiver<()>) {
     let mut client = None;
-    loop {
-        thread::sleep(MEMBERS_REFRESH_INTERVAL);
+    while alive.recv_timeout(MEMBERS_REFRESH_INTERVAL) == Err(RecvTimeoutError::Timeout) {
         let Some(group) = group.upgrade() else { return };
         let client = client.get_or_insert_with(|| {
             let mut client = Client::from_setup(group.setup.clone());
