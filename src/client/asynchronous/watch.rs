@@ -206,8 +206,22 @@ impl AsyncClient {
                 Err(WatchError::Failed(error)) if is_cluster_replaced(&error) => {
                     return sender.send(Err(WatchError::Anew)).await.ok();
                 }
-                Err(WatchError::Gone { .. } | WatchError::Anew) if can_start_over => {
-                    has_failed = std::mem::replace(&mut needs_values, true);
+                Err(WatchError::Gone { .. } | WatchError::Anew)
+                    if can_start_over && !needs_values =>
+                {
+                    (needs_values, has_failed) = (true, false);
+                }
+                // Starting over has failed too, so the application's copy is getting old.
+                Err(error @ (WatchError::Gone { .. } | WatchError::Anew)) if can_start_over => {
+                    has_failed = true;
+                    let reason = RejectionReason::Node {
+                        code: RejectionCode::Busy,
+                        text: error.to_string(),
+                    };
+                    sender
+                        .send(Err(ClientError::rejected(reason, Vec::new()).into()))
+                        .await
+                        .ok()?;
                 }
                 Err(error @ (WatchError::Gone { .. } | WatchError::Anew)) => {
                     return sender.send(Err(error)).await.ok();
