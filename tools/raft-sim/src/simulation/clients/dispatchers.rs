@@ -88,18 +88,18 @@ impl SharedDispatcher {
         socket_owner: SocketOwner,
         rng: &mut Random,
     ) -> SharedDispatcher {
-        SharedDispatcher::with_auth(scenario, socket_owner, &client_auth(scenario), rng)
+        let options = Options::new(endpoints(scenario));
+        SharedDispatcher::with_auth(options, socket_owner, &client_auth(scenario), rng)
     }
 }
 
 impl<T> SharedDispatcher<T> {
     pub(crate) fn with_auth(
-        scenario: &Scenario,
+        options: Options,
         socket_owner: SocketOwner,
         auth: &ClientAuth,
         rng: &mut Random,
     ) -> SharedDispatcher<T> {
-        let options = Options::new(endpoints(scenario));
         let handshake = HandshakeOptions::new(Some("simulated"), StartNumber(rng.next_u64()));
         let handshake = handshake.with_auth(auth);
         let leader_probe = Arc::new(SimLeaderProbe::default());

@@ -139,7 +139,7 @@ impl Env {
 
 pub(super) struct Program {
     index: usize,
-    scenario: Scenario,
+    options: Options,
     /// Binds all connections to one cluster.
     auth: ClientAuth,
     rng: Random,
@@ -158,18 +158,20 @@ impl Program {
         let names = Random::stream(rng.next_u64(), "names");
         let host = HostState { now: 0, rng: names, new_lanes: Vec::new() };
         let host = SimKeeperHost(Arc::new(Mutex::new(host)));
-        let keeper = Keeper::new(host.clone(), Options::new(endpoints(scenario)).timeout);
+        // Without retries, calls fail at once in an outage, and the keeper must do the retrying.
+        let options = Options { patient: rng.permille(700), ..Options::new(endpoints(scenario)) };
+        let keeper = Keeper::new(host.clone(), options.timeout);
         let (timers, plain_calls) = Default::default();
         let auth = ClientAuth::new().cluster_id(None);
         Program {
             plain_link: SharedDispatcher::with_auth(
-                scenario,
+                options.clone(),
                 SocketOwner::Program(index),
                 &auth,
                 &mut rng,
             ),
             index,
-            scenario: scenario.clone(),
+            options,
             auth,
             rng,
             host,
@@ -253,7 +255,7 @@ impl Program {
         for lane in new_lanes {
             let owner = SocketOwner::Program(self.index);
             let link =
-                SharedDispatcher::with_auth(&self.scenario, owner, &self.auth, &mut self.rng);
+                SharedDispatcher::with_auth(self.options.clone(), owner, &self.auth, &mut self.rng);
             self.lanes.push(SimLane { lane, link, flag: WakeFlag::raised(), run_at: now });
         }
         assert!(self.lanes.len() <= 2, "a keeper has two connections");

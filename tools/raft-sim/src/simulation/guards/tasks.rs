@@ -152,7 +152,7 @@ impl Task {
             let put = Operation::Put { key: key.as_bytes(), value: b"" };
             self.write_unless_changed(put, Index::ZERO).await;
         } else if let Some((index, key)) = self.rng.pick(&keys) {
-            self.env.world.borrow_mut().deleted.insert(*index);
+            self.env.world.borrow_mut().on_deleting(*index);
             self.write_unless_changed(Operation::Delete { key }, *index).await;
         }
     }
@@ -225,7 +225,7 @@ impl Task {
         let is_explained = {
             let world = self.env.world.borrow();
             !world.is_calm_since(started_at)
-                || error.is_session_ended() && !world.deleted.is_empty()
+                || error.is_session_ended() && world.last_deletion_at >= started_at
         };
         if !is_explained {
             self.fail(format!("gets an error from a healthy cluster: {error}"));

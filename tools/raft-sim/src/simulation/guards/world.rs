@@ -14,7 +14,7 @@ use crate::simulation::invariants::ClusterChecker;
 pub(super) const SHARED_LOCKS: [&str; 2] = ["shared-a", "shared-b"];
 
 /// How long a step may take in a calm phase. A client that dials a silent node loses at least 100 ms.
-pub(super) const MAX_CALM_DELAY: u64 = 99 * MILLISECOND;
+pub(super) const MAX_CALM_DELAY: u64 = 50 * MILLISECOND;
 
 /// A heartbeat and its timeout, after a request that was already under way.
 pub(super) const MAX_RESTORE_NOTICE_TIME: u64 = 13 * SECOND;
@@ -33,6 +33,7 @@ pub(super) struct World {
     pub(super) is_stopping: bool,
     /// The entries whose keys an operator has tried to delete.
     pub(super) deleted: BTreeSet<Index>,
+    pub(super) last_deletion_at: u64,
     /// The tokens of all locks that were granted.
     granted: BTreeSet<Index>,
     /// For each shared lock, the token of the first waiter, and when it was first seen there.
@@ -71,6 +72,11 @@ impl World {
 
     pub(super) fn fail(&mut self, message: String) {
         self.violation.get_or_insert(message);
+    }
+
+    pub(super) fn on_deleting(&mut self, index: Index) {
+        self.deleted.insert(index);
+        self.last_deletion_at = self.now;
     }
 
     /// Whether it has been calm ever since `time`.
