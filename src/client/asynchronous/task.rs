@@ -72,7 +72,7 @@ pub(super) async fn serve(
         if let Some((number, epoch)) = dispatcher.accepted_connection()
             && reported_connection.replace(number) != Some(number)
         {
-            keeper.on_connected(Some(dispatcher.endpoint()), epoch);
+            keeper.on_connected(dispatcher.endpoint(), epoch);
         }
         if let Some(stranded) = dispatcher.stranded.take() {
             spawn_without_jobs(*stranded, clock, Arc::clone(&keeper));

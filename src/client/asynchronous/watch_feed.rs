@@ -133,9 +133,7 @@ impl WatchFeed {
         self.next_action = None;
         let node = self.link.connection.as_ref().and_then(|connection| connection.node.as_ref());
         match (&mut error, node) {
-            (WatchError::Anew, Some(node)) => {
-                self.client.inner.keeper.on_connected(None, node.epoch)
-            }
+            (WatchError::Anew, Some(node)) => self.client.inner.keeper.observe_epoch(node.epoch),
             (WatchError::Anew, None) => self.client.inner.keeper.on_cluster_replaced(),
             (WatchError::Gone { next, .. }, _) => {
                 *next = self.backlog.first().map_or(*next, |event| event.index);

@@ -43,6 +43,11 @@ pub(super) fn shared_keeper(setup: &ClientSetup) -> (Arc<Keeper>, Clock, bool) {
     (keeper, clock, false)
 }
 
+pub(super) fn running_keepers() -> Vec<Arc<Keeper>> {
+    let keepers = KEEPERS.lock().unwrap_or_else(PoisonError::into_inner);
+    keepers.iter().filter_map(|(_, _, keeper)| keeper.upgrade()).collect()
+}
+
 #[derive(Debug)]
 struct ThreadHost {
     setup: ClientSetup,

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use raft_model::Index;
 
-use super::keeper_threads::{block_on, shared_keeper};
+use super::keeper_threads::{block_on, running_keepers, shared_keeper};
 use crate::clock::Clock;
-use crate::keeper::{Keeper, ManualLock, Turn, WaiterHandle, first_of};
-use crate::lock_queue::{HolderSearch, KeyTtl, LockQueue};
+use crate::keeper::{Keeper, ManualLock, Turn, WaiterHandle, WaiterTiming, first_of};
+use crate::lock_queue::{HolderSearch, LockQueue};
 use crate::request::watch_call::is_cluster_replaced;
 use crate::{Client, ClientError, ClientSetup, Options, Record};
 
@@ -148,7 +148,7 @@ impl Lock {
             queue: self.inner.queue.clone(),
             key: key.key().to_vec(),
             token: key.written_at(),
-            ttl: key.ttl,
+            timing: key.waiter_timing(),
             observer: None,
         }
     }
@@ -185,6 +185,13 @@ impl Lock {
     /// If the cluster didn't confirm that in time. A background thread then keeps trying.
     pub fn release(self) -> Result<(), ClientError> {
         block_on(None, self.inner.release())
+    }
+
+    /// The keys that the background threads are still trying to remove.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn leaving_keys() -> Vec<Vec<u8>> {
+        running_keepers().iter().flat_map(Keeper::leaving_keys).collect()
     }
 }
 
@@ -226,7 +233,7 @@ pub struct LockWaiter {
     queue: LockQueue,
     key: Vec<u8>,
     token: Index,
-    ttl: KeyTtl,
+    timing: WaiterTiming,
     /// `None` initially and after an error.
     observer: Option<WaiterHandle>,
 }
@@ -240,7 +247,7 @@ impl LockWaiter {
         let deadline = Instant::now().checked_add(max_wait);
         loop {
             let observer = self.observer.get_or_insert_with(|| {
-                self.keeper.observe_waiter(self.queue.clone(), &self.key, self.token, self.ttl)
+                self.keeper.observe_waiter(self.queue.clone(), &self.key, self.token, self.timing)
             });
             let turn = block_on(deadline, async {
                 observer.turn(|_| true).await;

@@ -7,17 +7,17 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use raft_model::{Index, Time};
-use raft_state::kv::Operation;
+use raft_state::kv::{Command, Operation};
 
 use super::key::{EphemeralKey, KeyKind, KeySpec};
 use super::keys::KeyId;
 use super::queue_reader::{Place, QueueReader};
 use super::waiters::{QueueName, WaiterId};
-use super::{Keeper, Turn};
-use crate::ClientError;
+use super::{Keeper, Turn, WaiterTiming};
 use crate::lock_queue::{KeyTtl, LockQueue, lock_lost_error};
 use crate::request::arguments::{check_operation, check_session_ttl};
 use crate::session::managed;
+use crate::{ClientError, ClientRequest};
 
 impl Keeper {
     /// Writes a key that lives as long as its handle.
@@ -75,12 +75,14 @@ impl Keeper {
     }
 
     async fn write(self: &Arc<Self>, spec: KeySpec) -> Result<KeyHandle, ClientError> {
-        check_operation(&Operation::Put { key: &spec.key, value: &spec.value })?;
+        let operation = Operation::Put { key: &spec.key, value: &spec.value };
+        check_operation(&operation)?;
+        // This checks the size, before there is a session to close.
+        ClientRequest::command(&Command::Change { session: None, operation })?;
         check_session_ttl(spec.ttl.0)?;
-        let (key, ttl, kind) = (spec.key.clone(), spec.ttl, spec.kind);
+        let (key, kind) = (spec.key.clone(), spec.kind);
         let id = self.with_state(|state, now| state.keys.insert(spec, now));
-        let mut handle =
-            KeyHandle { keeper: Arc::clone(self), id, key, ttl, written_at: Index::ZERO };
+        let mut handle = KeyHandle { keeper: Arc::clone(self), id, key, written_at: Index::ZERO };
         let result = handle.result().await;
         if result.is_err() && kind == KeyKind::ManualLock {
             // The program may exit next.
@@ -98,19 +100,19 @@ impl Keeper {
         queue: LockQueue,
         key: &[u8],
         token: Index,
-        ttl: KeyTtl,
+        timing: WaiterTiming,
     ) -> WaiterHandle {
         let reader = QueueReader::for_one_key(queue, token, key.to_vec());
-        self.add_waiter((key.to_vec(), reader), Place { token: token.next(), key: None }, ttl)
+        self.add_waiter((key.to_vec(), reader), Place { token: token.next(), key: None }, timing)
     }
 
     fn add_waiter(
         self: &Arc<Self>,
         queue: (QueueName, QueueReader),
         place: Place,
-        ttl: KeyTtl,
+        timing: WaiterTiming,
     ) -> WaiterHandle {
-        let id = self.with_state(|state, now| state.waiters.insert(queue, place, ttl.0, now));
+        let id = self.with_state(|state, now| state.waiters.insert(queue, place, timing, now));
         WaiterHandle { keeper: Arc::clone(self), id }
     }
 }
@@ -121,7 +123,6 @@ pub struct KeyHandle {
     pub(super) keeper: Arc<Keeper>,
     id: KeyId,
     key: Vec<u8>,
-    pub(crate) ttl: KeyTtl,
     written_at: Index,
 }
 
@@ -189,7 +190,14 @@ impl KeyHandle {
     pub(super) fn join(&self, queue: LockQueue) -> WaiterHandle {
         let place = Place { token: self.written_at, key: Some(self.key.clone()) };
         let name = queue.prefix().to_vec();
-        self.keeper.add_waiter((name, QueueReader::new(queue)), place, self.ttl)
+        self.keeper.add_waiter((name, QueueReader::new(queue)), place, self.waiter_timing())
+    }
+
+    pub(crate) fn waiter_timing(&self) -> WaiterTiming {
+        self.observe(None, |key, _| WaiterTiming {
+            check_interval: key.spec.ttl.0,
+            timeout: key.step_timeout(),
+        })
     }
 
     /// Waits for a turn that `is_enough` accepts, and returns whether the waiter is first. Fails if
@@ -235,13 +243,7 @@ impl WaiterHandle {
     }
 
     pub(super) fn current_turn(&self, waker: &Waker) -> Turn {
-        self.keeper.with_state(|state, _| match state.waiters.observe(self.id, waker) {
-            Turn::Unknown => Turn::Unknown,
-            Turn::Behind => Turn::Behind,
-            Turn::First => Turn::First,
-            Turn::Gone => Turn::Gone,
-            Turn::Failed(error) => Turn::Failed(error.duplicate()),
-        })
+        self.keeper.with_state(|state, _| state.waiters.observe(self.id, waker).duplicate())
     }
 }
 

@@ -61,7 +61,12 @@ enum Stage {
     Open,
     Put,
     Renew,
-    Close { give_up_at: Time },
+    /// A manual lock that is no longer renewed. Its key may still exist, and stays until the
+    /// application releases it, since that may not have seen the loss yet.
+    Lost,
+    Close {
+        give_up_at: Time,
+    },
     Ended,
 }
 
@@ -129,7 +134,7 @@ impl EphemeralKey {
             self.call = Call::Done(Err(lock_lost_error()));
             return;
         }
-        self.call = Call::Pending { deadline: now + timeout.min(self.timeout) };
+        self.call = Call::Pending { deadline: now + timeout.min(self.step_timeout()) };
         (self.in_flight, self.retry_at) = (None, now);
     }
 
@@ -143,8 +148,17 @@ impl EphemeralKey {
         self.call = match self.stage {
             Stage::Ended if self.sequencer.session().is_some() => Call::Done(Err(stopped_error())),
             Stage::Ended => Call::Done(Ok(())),
-            _ => Call::Pending { deadline: now + self.timeout },
+            _ => Call::Pending { deadline: now + self.step_timeout() },
         };
+    }
+
+    /// The timeout of the calls after the first. Nothing renews a manual lock while its thread
+    /// waits for another call.
+    pub(super) fn step_timeout(&self) -> Duration {
+        match self.spec.kind {
+            KeyKind::ManualLock => self.timeout.min(self.spec.ttl.0 / 3),
+            KeyKind::Ephemeral | KeyKind::Lock => self.timeout,
+        }
     }
 
     /// Like `release`, with the time that the first call has left.
@@ -184,7 +198,11 @@ impl EphemeralKey {
         if self.stage != Stage::Renew {
             return;
         }
-        if self.is_granted && self.spec.kind != KeyKind::ManualLock {
+        if self.is_granted && self.spec.kind == KeyKind::ManualLock {
+            (self.stage, self.in_flight) = (Stage::Lost, None);
+            return self.finish_call(Err(lock_lost_error()));
+        }
+        if self.is_granted {
             let key = self.spec.key.escape_ascii();
             log::warn!(target: log_target::CLIENT, "the key \"{key}\" is lost: {cause}");
         }
@@ -212,7 +230,7 @@ impl EphemeralKey {
     pub(super) fn request_due_at(&self) -> Option<Time> {
         match self.stage {
             _ if self.in_flight.is_some() => None,
-            Stage::Ended => None,
+            Stage::Lost | Stage::Ended => None,
             Stage::Renew if self.call_deadline().is_none() => {
                 let due_at = self.spec.ttl.renewal_due_at(self.alive_until);
                 self.is_renewing.then_some(due_at.max(self.retry_at))
@@ -320,7 +338,7 @@ impl EphemeralKey {
                 return Ok((request, deadline, self.timeout.min(self.spec.ttl.0)));
             }
             Stage::Close { .. } => session.expect("the time was read").close()?,
-            Stage::Ended => unreachable!("no request is due"),
+            Stage::Lost | Stage::Ended => unreachable!("no request is due"),
         };
         Ok((request, deadline, self.timeout))
     }
@@ -396,7 +414,7 @@ impl EphemeralKey {
                 self.stage = Stage::Ended;
                 self.finish_call(Ok(()));
             }
-            Stage::Ended => unreachable!("no request is in flight"),
+            Stage::Lost | Stage::Ended => unreachable!("no request is in flight"),
         }
         Ok(())
     }
@@ -426,7 +444,7 @@ impl EphemeralKey {
                 self.fail_call(error, now);
             }
             Stage::Close { give_up_at } => {
-                if is_shut_out(&error) {
+                if error.is_shut_out() {
                     *give_up_at = (*give_up_at).min(now + self.spec.ttl.0);
                 }
                 if *give_up_at <= now {
@@ -461,13 +479,6 @@ const fn extract_matched(response: &Response<'_>) -> Option<bool> {
         Response::Transacted { matched, .. } => Some(*matched),
         _ => None,
     }
-}
-
-/// Whether the nodes run, but reject this client. Its sessions then expire as usual.
-fn is_shut_out(error: &ClientError) -> bool {
-    let ClientError::Refused(rejected) = error else { return false };
-    matches!(rejected.reason, RejectionReason::Door { .. } | RejectionReason::Store(_))
-        || error.is_unsupported()
 }
 
 fn stopped_error() -> ClientError {

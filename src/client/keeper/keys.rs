@@ -151,6 +151,10 @@ impl KeyTable {
         self.indexes.leaving.contains(key)
     }
 
+    pub(super) fn leaving_keys(&self) -> impl Iterator<Item = &Vec<u8>> {
+        self.indexes.leaving.iter()
+    }
+
     /// Whether a key still needs the outcome of this request.
     pub(super) fn awaits(&self, request_number: u64) -> bool {
         self.indexes.in_flight.contains_key(&request_number)

@@ -183,8 +183,11 @@ impl Lane {
             );
         }
         // The outcome of a pending heartbeat runs the lane anyway.
-        let heartbeat_at =
-            if self.is_heartbeat_pending { now + LINGER_TIME } else { self.heartbeat_at };
+        let heartbeat_at = if self.is_heartbeat_pending {
+            now + dispatcher.options.timeout
+        } else {
+            self.heartbeat_at
+        };
         Some(deadline.map_or(heartbeat_at, |at| at.min(heartbeat_at)))
     }
 

@@ -23,7 +23,8 @@ pub struct ManualLock {
     pub(crate) queue: LockQueue,
     /// Kept between calls, so that a series of short waits needs no reads.
     waiter: Option<WaiterHandle>,
-    was_acquired: bool,
+    /// Whether the application was last told that it holds the lock.
+    is_held: bool,
 }
 
 impl ManualLock {
@@ -36,7 +37,7 @@ impl ManualLock {
     ) -> Result<ManualLock, ClientError> {
         let queue = LockQueue::new(name);
         let key = Some(keeper.enqueue(&queue, value, ttl, KeyKind::ManualLock).await?);
-        Ok(ManualLock { key, queue, waiter: None, was_acquired: false })
+        Ok(ManualLock { key, queue, waiter: None, is_held: false })
     }
 
     /// The waiter's key.
@@ -60,6 +61,15 @@ impl ManualLock {
         &mut self,
         timeout: Option<impl Future<Output = ()>>,
     ) -> Result<bool, ClientError> {
+        let result = self.wait_for_turn(timeout).await;
+        self.is_held |= matches!(result, Ok(true));
+        result.inspect_err(|error| self.on_error(error))
+    }
+
+    async fn wait_for_turn(
+        &mut self,
+        timeout: Option<impl Future<Output = ()>>,
+    ) -> Result<bool, ClientError> {
         // Renew first, because the remaining steps can be slow when nodes fail.
         self.renew_if_needed().await?;
         // What the keeper has found between two calls may be outdated, unless it is still watching.
@@ -77,7 +87,6 @@ impl ManualLock {
         drop(renewals);
         if is_first {
             self.renew_if_needed().await?;
-            self.was_acquired = true;
         } else {
             self.waiter = Some(waiter);
         }
@@ -103,9 +112,13 @@ impl ManualLock {
             // Use only half of the remaining time: a client that waits for the response until the
             // lock expires has no time left to stop its work.
             let limit = if remaining.is_zero() { Duration::MAX } else { remaining / 2 };
-            key.renew(limit.max(MIN_RENEW_TIMEOUT).min(key.spec.ttl.0 / 3), now);
+            key.renew(limit.max(MIN_RENEW_TIMEOUT), now);
         });
-        self.key().result().await
+        self.key().result().await.inspect_err(|error| self.on_error(error))
+    }
+
+    fn on_error(&mut self, error: &ClientError) {
+        self.is_held &= !error.is_session_ended();
     }
 
     /// Leaves the queue. After an error, the keeper keeps trying.
@@ -118,7 +131,7 @@ impl ManualLock {
 impl Drop for ManualLock {
     /// A program may drop a lock that it has acquired, and count on holding it for the TTL.
     fn drop(&mut self) {
-        if let Some(key) = self.key.as_ref().filter(|_| self.was_acquired) {
+        if let Some(key) = self.key.as_ref().filter(|_| self.is_held) {
             key.update(|key, _| key.detach());
         }
     }

@@ -37,8 +37,8 @@ use self::keys::KeyTable;
 pub use self::lane::{Lane, LaneWait};
 use self::lane::{LaneKind, LaneStatus};
 pub use self::manual_lock::ManualLock;
-pub(crate) use self::waiters::Turn;
 use self::waiters::WaiterTable;
+pub(crate) use self::waiters::{Turn, WaiterTiming};
 use crate::Endpoint;
 
 /// What a [`Keeper`] needs from the program that runs it.
@@ -93,11 +93,15 @@ impl Keeper {
 
     /// Reports that a node has accepted another connection of the client.
     #[cfg(feature = "tokio")]
-    pub(crate) fn on_connected(self: &Arc<Self>, endpoint: Option<&Endpoint>, epoch: Epoch) {
-        self.with_state(|state, now| {
-            state.last_endpoint = endpoint.cloned().or(state.last_endpoint.take());
-            state.observe_epoch(epoch, now);
-        });
+    pub(crate) fn on_connected(self: &Arc<Self>, endpoint: &Endpoint, epoch: Epoch) {
+        self.with_state(|state, _| state.last_endpoint = Some(endpoint.clone()));
+        self.observe_epoch(epoch);
+    }
+
+    /// Reports the epoch of a node that the client has reached.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn observe_epoch(self: &Arc<Self>, epoch: Epoch) {
+        self.with_state(|state, now| state.observe_epoch(epoch, now));
     }
 
     /// Reports that another connection of the client has found only nodes of another cluster, such
@@ -109,6 +113,11 @@ impl Keeper {
 
     pub(crate) fn is_cluster_replaced(self: &Arc<Self>) -> bool {
         self.with_state(|state, _| state.is_cluster_replaced)
+    }
+
+    /// The keys of the lock waiters that haven't been removed yet, but should be.
+    pub(crate) fn leaving_keys(self: &Arc<Self>) -> Vec<Vec<u8>> {
+        self.with_state(|state, _| state.keys.leaving_keys().cloned().collect())
     }
 
     /// Runs `f`, and then wakes or starts whatever has something to do.
@@ -136,13 +145,19 @@ impl KeeperState {
     fn observe_epoch(&mut self, epoch: Epoch, now: Time) {
         if epoch > self.epoch {
             self.epoch = epoch;
-            self.keys.lose_all("the cluster has been recovered from a minority", now);
+            self.lose_all("the cluster has been recovered from a minority", now);
         }
     }
 
+    /// An outage in which one address belongs to another cluster looks the same as a restore. A key
+    /// that is given up needlessly does less harm than a lock with two holders.
     fn on_cluster_replaced(&mut self, now: Time) {
         self.is_cluster_replaced = true;
-        self.keys.lose_all("the cluster was replaced or restored", now);
+        self.lose_all("the cluster was replaced or restored", now);
+    }
+
+    fn lose_all(&mut self, cause: &str, now: Time) {
+        self.keys.lose_all(cause, now);
         self.waiters.finish_all(|| Turn::Gone);
     }
 }

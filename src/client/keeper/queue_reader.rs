@@ -48,6 +48,12 @@ pub(super) struct Check {
     step: Step,
 }
 
+impl Check {
+    pub(super) const fn is_for_observer(&self) -> bool {
+        self.place.key.is_none()
+    }
+}
+
 #[derive(Debug)]
 enum Step {
     Scan(ScanProgress),

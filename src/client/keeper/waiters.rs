@@ -15,7 +15,7 @@ use raft_wire::{Reply, ReplyBody};
 use super::Wakers;
 use super::keys::KeyTable;
 use super::queue_reader::{Check, Finding, Place, QueueReader};
-use crate::{ClientError, ClientRequest, Dispatcher};
+use crate::{ClientError, ClientRequest, Dispatcher, RejectionReason};
 
 /// The maximum number of queues that are checked at once.
 const MAX_CHECKS: usize = 256;
@@ -46,13 +46,33 @@ pub(crate) enum Turn {
     Failed(ClientError),
 }
 
+impl Turn {
+    pub(super) fn duplicate(&self) -> Turn {
+        match self {
+            Turn::Unknown => Turn::Unknown,
+            Turn::Behind => Turn::Behind,
+            Turn::First => Turn::First,
+            Turn::Gone => Turn::Gone,
+            Turn::Failed(error) => Turn::Failed(error.duplicate()),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WaiterTiming {
+    /// How often to check despite a watch. If a predecessor's key was given another expiry, it
+    /// outlives its session, and no watch reports that the waiter is gone.
+    pub(super) check_interval: Duration,
+    /// The limit for each request, and for the removal of a predecessor.
+    pub(super) timeout: Duration,
+}
+
 #[derive(Debug)]
 struct Waiter {
     queue: QueueName,
     place: Place,
-    /// How often to check despite a watch. If a predecessor's key was given another expiry, it
-    /// outlives its session, and no watch reports that the waiter is gone.
-    check_interval: Duration,
+    timing: WaiterTiming,
+    added_at: Time,
     turn: Turn,
     wakers: Wakers,
 }
@@ -78,6 +98,7 @@ struct RunningCheck {
     /// Later waiters were added after the check had started.
     newest_waiter: WaiterId,
     request_number: u64,
+    timeout: Duration,
     /// Whether the request is about a predecessor that this keeper is removing.
     is_predecessor_leaving: bool,
 }
@@ -106,7 +127,7 @@ impl WaiterTable {
         &mut self,
         (name, reader): (QueueName, QueueReader),
         place: Place,
-        check_interval: Duration,
+        timing: WaiterTiming,
         now: Time,
     ) -> WaiterId {
         self.last_number += 1;
@@ -123,7 +144,7 @@ impl WaiterTable {
         queue.unchecked.insert(id);
         self.check_by(&name, now);
         let (turn, wakers) = (Turn::Unknown, Wakers::default());
-        self.waiters.insert(id, Waiter { queue: name, place, check_interval, turn, wakers });
+        self.waiters.insert(id, Waiter { queue: name, place, timing, added_at: now, turn, wakers });
         id
     }
 
@@ -238,6 +259,7 @@ impl WaiterTable {
                 waiter,
                 newest_waiter: WaiterId(self.last_number),
                 request_number: 0,
+                timeout: self.waiters[&waiter].timing.timeout,
                 is_predecessor_leaving: false,
             });
             self.send_request(&name, dispatcher, keys, now);
@@ -260,7 +282,7 @@ impl WaiterTable {
             reader.predecessor(&running.check).is_some_and(|key| keys.is_leaving(key));
         self.in_flight.insert(self.last_number, name.clone());
         let request = reader.next_request(&running.check);
-        dispatcher.submit(request, self.last_number, now, dispatcher.options.timeout);
+        dispatcher.submit(request, self.last_number, now, running.timeout);
     }
 
     fn finish_check<S: Read + Write>(
@@ -274,6 +296,10 @@ impl WaiterTable {
         let check = queue.check.take().expect("the queue was being checked");
         self.schedule.extend(queue.check_at.map(|at| (at, name.clone())));
         match finding {
+            // All observers in a queue wait for the same key.
+            Finding::First if check.check.is_for_observer() => {
+                self.finish_queue(name, || Turn::First)
+            }
             Finding::First => self.finish(check.waiter, Turn::First, now),
             Finding::Gone => self.finish(check.waiter, Turn::Gone, now),
             Finding::Behind { key, read_index } => {
@@ -284,8 +310,22 @@ impl WaiterTable {
                     checked.into_iter().for_each(|id| self.set_turn(id, Turn::Behind));
                 }
                 self.watch(name, key, read_index, dispatcher, now);
+                if check.is_predecessor_leaving {
+                    self.limit_wait_for_removal(name, now);
+                }
             }
         }
+    }
+
+    /// Fails the oldest unchecked waiter once it has waited too long for its predecessor's removal.
+    fn limit_wait_for_removal(&mut self, name: &QueueName, now: Time) {
+        let Some(&id) = self.queues[name].unchecked.first() else { return };
+        let Waiter { added_at, timing: WaiterTiming { timeout, .. }, .. } = self.waiters[&id];
+        if added_at + timeout <= now {
+            let error = ClientError::rejected(RejectionReason::TimedOut(timeout), Vec::new());
+            self.finish(id, Turn::Failed(error), now);
+        }
+        self.check_by(name, added_at + timeout);
     }
 }
 
@@ -315,7 +355,7 @@ impl WaiterTable {
         }
         let (_, first) = queue.waiting.first().expect("a queue has a waiter");
         let interval = match queue.watch {
-            Some(_) => self.waiters[first].check_interval,
+            Some(_) => self.waiters[first].timing.check_interval,
             None => self.poll_interval(),
         };
         self.check_by(name, now + interval);

@@ -171,6 +171,23 @@ impl ClientError {
         matches!(rejected.reason, RejectionReason::Node { code: RejectionCode::Unsupported, .. })
     }
 
+    /// Whether the nodes run, but reject this client in a way that retries won't change.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_shut_out(&self) -> bool {
+        let ClientError::Refused(rejected) = self else { return false };
+        match rejected.reason {
+            RejectionReason::Door { code, .. } => matches!(
+                code,
+                HelloRejection::AUTHENTICATION
+                    | HelloRejection::WRONG_CLUSTER
+                    | HelloRejection::WRONG_NAME
+            ),
+            RejectionReason::Store(_) => true,
+            _ => self.is_unsupported(),
+        }
+    }
+
     /// Whether the nodes have no memory for more data. Reads and deletions still work.
     #[must_use]
     pub fn is_out_of_memory(&self) -> bool {

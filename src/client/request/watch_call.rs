@@ -324,7 +324,7 @@ impl WatchCall {
     }
 }
 
-/// Whether only nodes of another cluster have responded.
+/// Whether no node has accepted a connection, and the last to reject one belongs to another cluster.
 pub(crate) fn is_cluster_replaced(error: &ClientError) -> bool {
     let ClientError::Refused(rejected) = error else { return false };
     matches!(rejected.reason, RejectionReason::Door { code: HelloRejection::WRONG_CLUSTER, .. })

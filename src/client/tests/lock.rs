@@ -16,7 +16,7 @@ use super::support::{
     FakeNodeExt, LONG_TIMEOUT, OPEN_SESSION, decode_command, default_reaction, reply_to_read,
     reply_to_write,
 };
-use crate::Lock;
+use crate::{ClientError, Lock, RejectionReason};
 
 /// The session name, and key suffix, of the waiter written by entry 4.
 const PREDECESSOR_SESSION: &[u8] = b"lock-0123456789abcdef";
@@ -114,4 +114,51 @@ fn renew_fails_if_key_was_deleted_or_overwritten() {
         Lock::enqueue(node.options(LONG_TIMEOUT), b"l", b"", Duration::from_secs(600)).unwrap();
     assert!(lock.acquire(Duration::ZERO).unwrap());
     assert!(lock.renew().unwrap_err().is_session_ended());
+}
+
+#[test]
+fn lost_lock_is_closed_only_when_it_is_dropped() {
+    let node = FakeNode::start(|request| match decode_command(request) {
+        Some(Command::Transact { .. }) => {
+            reply_to_write(8, &Response::Transacted { matched: false, answers: Vec::new() })
+        }
+        _ => handle_request(request, false),
+    });
+    let enqueue = || Lock::enqueue(node.options(LONG_TIMEOUT), b"l", b"", Duration::from_secs(600));
+    let mut lock = enqueue().unwrap();
+    assert!(lock.acquire(Duration::ZERO).unwrap());
+    lock.renew().unwrap_err();
+    // Its requests would follow the close on the same connection.
+    let _later = enqueue().unwrap();
+    assert!(!node.command_names().contains(&"session_close"));
+    drop(lock);
+    while !node.command_names().contains(&"session_close") {
+        thread::yield_now();
+    }
+}
+
+#[test]
+fn calls_to_a_silent_node_time_out_after_a_third_of_the_ttl() {
+    let is_silent = Arc::new(AtomicBool::new(false));
+    let node_flag = Arc::clone(&is_silent);
+    let node = FakeNode::start(move |request| match request.body {
+        RequestBody::Read { .. } if node_flag.load(Ordering::Relaxed) => Reaction::Ignore,
+        _ => handle_request(request, false),
+    });
+    let mut lock =
+        Lock::enqueue(node.options(LONG_TIMEOUT), b"l", b"", Duration::from_secs(3)).unwrap();
+    is_silent.store(true, Ordering::Relaxed);
+    let ClientError::Refused(error) = lock.acquire(Duration::ZERO).unwrap_err() else { panic!() };
+    assert_eq!(error.reason, RejectionReason::TimedOut(Duration::from_secs(1)));
+}
+
+#[test]
+fn failed_enqueue_names_the_key_that_it_could_not_remove() {
+    let node = FakeNode::start(|request| match decode_command(request) {
+        Some(command) if command.name() != "session_open" => Reaction::Ignore,
+        _ => handle_request(request, false),
+    });
+    let ttl = Duration::from_secs(600);
+    Lock::enqueue(node.options(Duration::from_secs(2)), b"left", b"", ttl).unwrap_err();
+    assert!(Lock::leaving_keys().iter().any(|key| key.starts_with(b"left/lock-")));
 }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use raft_client::{AsyncClient, Client, Lock, Options};
+use raft_client::{AsyncClient, Client, ClientError, Lock, Options, RejectionReason};
 use raft_state::kv::Scan;
 use raft_test_cluster::harness::{Cluster, ClusterSpec, WAIT_TIMEOUT, raft_ctl, wait_until};
 use rustix::process::Signal;
@@ -223,4 +223,24 @@ fn blocking_locks_share_two_connections() {
         lock.release().unwrap();
         assert!(waiter.is_gone_within(WAIT_TIMEOUT));
     }
+}
+
+#[test]
+fn all_monitors_of_a_lock_see_its_release_at_once() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let lock = Lock::enqueue(cluster.retrying_options(), b"l", b"", FOREVER).unwrap();
+    let mut waiters = [lock.waiter(), lock.waiter()];
+    assert!(waiters.iter_mut().all(|waiter| !waiter.is_gone_within(Duration::ZERO)));
+    lock.release().unwrap();
+    assert!(waiters[0].is_gone_within(WAIT_TIMEOUT));
+    assert!(waiters[1].is_gone_within(Duration::ZERO));
+}
+
+#[tokio::test]
+async fn oversized_ephemeral_value_is_rejected_like_that_of_a_put() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let (client, value) = (AsyncClient::new(cluster.retrying_options()), vec![0; 9 << 20]);
+    let error = client.put_ephemeral("k", &value, FOREVER).await.unwrap_err();
+    let ClientError::Refused(rejected) = error else { panic!("{error}") };
+    assert!(matches!(rejected.reason, RejectionReason::TooLarge { .. }), "{rejected:?}");
 }

@@ -107,7 +107,9 @@ fn acquire_and_run(
     };
     let stop_requested = register_stop_signals()?;
     let setup = context.client_setup();
-    let mut lock = Lock::enqueue_with(setup, name, value, options.ttl).map_err(to_cli_error)?;
+    let mut lock = Lock::enqueue_with(setup, name, value, options.ttl)
+        .inspect_err(|_| lock_cleaner::take_over(options.ttl))
+        .map_err(to_cli_error)?;
     let wait_result = wait_for_lock(&mut lock, options.wait, &stop_requested);
     if !matches!(wait_result, Ok(true)) {
         let release_result = release(lock, options.ttl);
@@ -132,10 +134,10 @@ fn acquire_and_run(
         }
         None => Ok(hold_until_stopped(&mut held_lock, &stop_requested)),
     };
-    let mut lock = held_lock.lock;
-    let was_held = !matches!(run_result, Ok(None)) && confirm_held(&mut lock);
-    if Instant::now() >= lock.alive_until() && !was_held {
-        // The cluster is probably unreachable. Even a lost lock may still have a key.
+    let was_held = !matches!(run_result, Ok(None)) && held_lock.confirm();
+    let HeldLock { lock, is_key_gone } = held_lock;
+    if !was_held && !is_key_gone.load(Ordering::Relaxed) {
+        // The cluster is probably unreachable, so an attempt would only delay the exit code.
         lock_cleaner::spawn(lock.key(), options.ttl);
     } else if release(lock, options.ttl).is_err() && was_held {
         let ttl = output::format_duration(options.ttl);
@@ -149,8 +151,7 @@ fn acquire_and_run(
 
 /// Leaves the lock's queue, now or in the background.
 fn release(lock: Lock, ttl: Duration) -> Result<(), ClientError> {
-    let key = lock.key().to_vec();
-    lock.release().inspect_err(|_| lock_cleaner::spawn(&key, ttl))
+    lock.release().inspect_err(|_| lock_cleaner::take_over(ttl))
 }
 
 /// Returns a flag that is set by the signals that would otherwise terminate the process, so that it
@@ -188,15 +189,6 @@ fn lock_lost_error() -> CliError {
 fn queue_position_lost_error() -> CliError {
     CliError::new(ErrorCode::SessionForgotten, "the place in the queue for the lock was lost")
         .hint(format!("{POSSIBLE_LOSS_CAUSES}: the command wasn't run; try again"))
-}
-
-/// Renews the lock, and returns whether it is still held. It may have been lost while this process
-/// was paused.
-fn confirm_held(lock: &mut Lock) -> bool {
-    match lock.renew() {
-        Ok(()) => true,
-        Err(error) => !error.is_session_ended() && Instant::now() < lock.alive_until(),
-    }
 }
 
 /// Returns whether the lock was acquired before the timeout or a stop signal.
@@ -302,8 +294,23 @@ impl HeldLock {
 
     /// Renews the lock if that is due, and returns whether it is lost.
     fn check_lost(&mut self) -> bool {
+        if !self.is_key_gone.load(Ordering::Relaxed) && self.lock.needs_renewal() {
+            self.renew();
+        }
         self.is_key_gone.load(Ordering::Relaxed)
-            || self.lock.needs_renewal()
-                && self.lock.renew().is_err_and(|error| error.is_session_ended())
+    }
+
+    /// Renews the lock, and returns whether it is still held. It may have been lost while this
+    /// process was paused.
+    fn confirm(&mut self) -> bool {
+        self.renew() || Instant::now() < self.lock.alive_until()
+    }
+
+    /// Returns whether the renewal has succeeded.
+    fn renew(&mut self) -> bool {
+        let result = self.lock.renew();
+        let is_gone = result.as_ref().is_err_and(ClientError::is_session_ended);
+        self.is_key_gone.fetch_or(is_gone, Ordering::Relaxed);
+        result.is_ok()
     }
 }

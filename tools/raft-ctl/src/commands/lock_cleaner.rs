@@ -12,7 +12,7 @@ use std::process::{Command, ExitCode, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raft_client::{ClientError, RejectionReason};
+use raft_client::Lock;
 use raft_ctl_core::commands::child::{self, CURRENT_EXE};
 use raft_ctl_core::context::Context;
 
@@ -25,6 +25,11 @@ const CLEANER_NAME: &str = "lock-cleaner";
 const MIN_LIFETIME: Duration = Duration::from_secs(60);
 
 const RETRY_DELAY: Duration = Duration::from_millis(250);
+
+/// Starts cleaners for the waiters that this process has failed to remove.
+pub(super) fn take_over(ttl: Duration) {
+    Lock::leaving_keys().iter().for_each(|key| spawn(key, ttl));
+}
 
 /// Starts a cleaner for the waiter with this key, `NAME/SESSION`. If that fails, the key expires.
 pub(super) fn spawn(key: &[u8], ttl: Duration) {
@@ -54,16 +59,9 @@ pub(crate) fn run() -> Option<ExitCode> {
     while started_at.elapsed() < lifetime {
         match context.client().end_session(session.as_bytes()) {
             Ok(_) => return Some(ExitCode::SUCCESS),
-            Err(error) if is_permanent(&error) => break,
+            Err(error) if error.is_shut_out() => break,
             Err(_) => thread::sleep(RETRY_DELAY),
         }
     }
     Some(ExitCode::FAILURE)
-}
-
-/// Whether the nodes reject this client, or belong to another cluster.
-fn is_permanent(error: &ClientError) -> bool {
-    error.is_unsupported()
-        || matches!(error, ClientError::Refused(rejected)
-            if matches!(rejected.reason, RejectionReason::Door { .. }))
 }
