@@ -59,6 +59,12 @@ pub trait Io {
         false
     }
 
+    /// A write window of this many bytes and entries. The simulator compares the adaptive window
+    /// with fixed ones.
+    fn fixed_write_window(&self) -> Option<(u64, u64)> {
+        None
+    }
+
     /// Responds to an admin request about the process, or returns the reason why it can't.
     fn handle_admin_request(&mut self, request: &AdminRequest) -> Result<Vec<u8>, String> {
         Err(format!("this node can't answer {request:?}"))

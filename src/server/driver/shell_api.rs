@@ -16,6 +16,7 @@ use raft_wire::{DataAge, HealthReason};
 use super::Driver;
 use super::clients::RequestError;
 use super::consensus::{ClientId, NodeLimits};
+use super::flow::Load;
 use super::members::{DataLoss, JoinError, JoiningNode, LinkFailureKind};
 use super::replica::ReplayProgress;
 use super::service::{LocalReads, MachineType};
@@ -40,6 +41,10 @@ impl Driver {
     /// Makes the node handle small snapshots and entries as it does large ones, for the simulator.
     pub const fn treat_data_as_large(&mut self) {
         self.replica.treat_data_as_large();
+    }
+
+    pub(crate) const fn fix_write_window(&mut self, bytes: u64, entries: u64) {
+        self.flow.fix_window(Load { bytes, entries });
     }
 
     pub(crate) const fn set_max_archive_age(&mut self, max_age: MaxArchiveAge) {

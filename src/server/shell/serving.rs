@@ -113,6 +113,9 @@ impl<I: Io> Server<I> {
         if self.io.treats_data_as_large() {
             driver.treat_data_as_large();
         }
+        if let Some((bytes, entries)) = self.io.fixed_write_window() {
+            driver.fix_write_window(bytes, entries);
+        }
         let local_node = self.handshaker.local_node();
         let serving = ServingState {
             announced_term: driver.raft().last_log_id().term,

@@ -77,6 +77,10 @@ impl FlowControl {
         }
     }
 
+    pub(crate) const fn fix_window(&mut self, limit: Load) {
+        self.window.fixed_limit = Some(limit);
+    }
+
     pub(crate) fn deadline(&self, now: Time) -> Option<Time> {
         earliest([self.expiry_deadline(now), self.retries.deadline()])
     }

@@ -118,6 +118,7 @@ impl WriteGroup {
 
 #[derive(Debug)]
 pub(super) struct Window {
+    pub(super) fixed_limit: Option<Load>,
     limit: Load,
     /// The highest limit that a backlog has justified in this `MEMORY_PERIOD`, and its start.
     recent_limit: (Load, Time),
@@ -144,6 +145,7 @@ impl Window {
         let entries =
             if has_custom_machine { MIN_CUSTOM_MACHINE_ENTRIES } else { MIN_STORE_ENTRIES };
         Window {
+            fixed_limit: None,
             limit: Load { bytes: INITIAL_BYTES, entries },
             recent_limit: Default::default(),
             min_limit: Load { bytes: MIN_BYTES, entries },
@@ -178,7 +180,7 @@ impl Window {
 
     /// The part of the window for each of `client_count` clients.
     pub(super) fn share(&self, client_count: usize) -> Load {
-        self.limit.map(|amount| amount / client_count as u64)
+        self.fixed_limit.unwrap_or(self.limit).map(|amount| amount / client_count as u64)
     }
 
     /// The part of the window that is unused.
@@ -189,7 +191,7 @@ impl Window {
         } else {
             self.limit
         };
-        limit.combine(self.in_flight, u64::saturating_sub)
+        self.fixed_limit.unwrap_or(limit).combine(self.in_flight, u64::saturating_sub)
     }
 
     /// A write that arrives during a sync waits for two, so the fixed latency counts twice. With a

@@ -6,6 +6,8 @@
 pub(crate) struct DiskFaults {
     /// The minimum and maximum duration of a sync.
     pub(crate) sync_latency_us: (u64, u64),
+    /// How many of every ten syncs are slow, in random order, and their duration.
+    pub(crate) slow_syncs: (u64, u64),
     /// The time that the device takes for each written byte. Zero means no limit.
     pub(crate) write_nanos_per_byte: u64,
     /// The rate of operations that stall, for between 100 ms and [`DiskFaults::max_stall_us`].
@@ -46,6 +48,7 @@ impl Default for DiskFaults {
     fn default() -> DiskFaults {
         DiskFaults {
             sync_latency_us: (60, 400),
+            slow_syncs: (0, 0),
             write_nanos_per_byte: 0,
             stall_ppm: 0,
             max_stall_us: 60_000_000,

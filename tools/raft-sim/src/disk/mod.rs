@@ -71,6 +71,12 @@ impl SimulatedDisk {
         self.lock_state().faults.write_nanos_per_byte = nanos_per_byte;
     }
 
+    /// Sets [`DiskFaults::sync_latency_us`] and [`DiskFaults::slow_syncs`].
+    pub(crate) fn set_sync_times(&self, latency_us: (u64, u64), slow_syncs: (u64, u64)) {
+        let faults = &mut self.lock_state().faults;
+        (faults.sync_latency_us, faults.slow_syncs) = (latency_us, slow_syncs);
+    }
+
     /// Starts a sequence of operations at `now`. No subsequent crash may have an earlier time.
     pub(crate) fn start_work(&self, now: u64) {
         let mut state = self.lock_state();

@@ -58,6 +58,8 @@ pub(super) struct DiskState {
     pub(super) stalled_until: u64,
     /// The time until which earlier writes use the device's throughput.
     pub(super) writing_until: u64,
+    /// How many syncs of the current ten remain, and how many of those are slow.
+    remaining_syncs: (u64, u64),
     pub(super) is_read_only: bool,
     /// The file whose next sync *misdirects* a page: writes it to the location of another page.
     pub(super) misdirect_target: Option<u32>,
@@ -96,6 +98,7 @@ impl DiskState {
             has_performed_io: false,
             stalled_until: 0,
             writing_until: 0,
+            remaining_syncs: (0, 0),
             is_read_only: false,
             misdirect_target: None,
             misdirected_files: Vec::new(),
@@ -162,7 +165,7 @@ impl DiskState {
         let ((min_us, max_us), error_ppm) = match kind {
             IoKind::Read => ((1, 80), self.faults.read_error_ppm),
             IoKind::Write => ((1, 3), self.faults.write_error_ppm),
-            IoKind::Sync => (self.faults.sync_latency_us, 0),
+            IoKind::Sync => (self.next_sync_latency_us(), 0),
             IoKind::ReadMetadata | IoKind::WriteMetadata => {
                 ((1, 20), self.faults.metadata_error_ppm)
             }
@@ -190,6 +193,18 @@ impl DiskState {
             return Err(if is_full { no_space_error() } else { io_error() });
         }
         Ok(TimeSpan { start, end })
+    }
+
+    fn next_sync_latency_us(&mut self) -> (u64, u64) {
+        let (slow_per_ten, slow_us) = self.faults.slow_syncs;
+        let (count, slow_count) = &mut self.remaining_syncs;
+        if *count == 0 {
+            (*count, *slow_count) = (10, slow_per_ten);
+        }
+        let is_slow = slow_per_ten > 0 && self.rng.below(*count) < *slow_count;
+        *count -= 1;
+        *slow_count -= u64::from(is_slow);
+        if is_slow { (slow_us, slow_us) } else { self.faults.sync_latency_us }
     }
 
     /// Advances the time until the device has taken `bytes`, after the earlier writes to any file.

@@ -82,6 +82,9 @@ pub fn run(scenario: &Scenario, is_verbose: bool) -> RunReport {
     if scenario.has_fault(Fault::Archives) {
         return archives::run(scenario, is_verbose);
     }
+    if let Some(plan) = &scenario.flows {
+        return overload::flows::run(scenario, plan, is_verbose);
+    }
     let mut sim = Simulation::new(scenario, is_verbose);
     match (scenario.accident(), scenario.lone_overload()) {
         // An accident is a single operational mishap with disks or host names; see accidents.rs.

@@ -1,14 +1,12 @@
 //! A stub that replaces `gates.rs` without the `store` feature, where simulations have no gates.
 
-use super::overload::LoadSource;
-use super::scenario::OverloadPlan;
+use super::overload::{GateLoad, LoadSource};
 use super::{Scenario, Simulation};
 
 pub(super) const fn create_load_source(
     _: &Scenario,
-    _: OverloadPlan,
+    _: GateLoad,
     _index: usize,
-    _interval: u64,
 ) -> Option<Box<dyn LoadSource>> {
     None
 }

@@ -14,17 +14,17 @@ use crate::simulation::clients::leader_probe::SimLeaderProbe;
 use crate::simulation::network::SocketOwner;
 use crate::simulation::overload::history::{Outcome, WriteKind};
 use crate::simulation::overload::{
-    Arrivals, BYSTANDER_INTERVAL, LoadContext, LoadLevel, LoadSource,
+    Arrivals, BYSTANDER_INTERVAL, GateLoad, LoadContext, LoadLevel, LoadSource,
 };
 use crate::simulation::random::Random;
-use crate::simulation::scenario::{OverloadPlan, Scenario};
+use crate::simulation::scenario::{Scenario, WriterPlan};
 
 /// The share of bulk writes that are pipelined between two small ones.
 const PIPELINE_PERMILLE: u64 = 250;
 
 struct LoadGate {
     index: usize,
-    plan: OverloadPlan,
+    load: GateLoad,
     process: GateProcess,
     leader_probe: Arc<SimLeaderProbe>,
     sockets: UpstreamSockets,
@@ -45,20 +45,19 @@ struct BusyConnection {
     input: String,
 }
 
-/// Creates the source with this index. It sends a bulk write every `interval` nanoseconds, if the
-/// plan has Redis load.
+/// Creates the source with this index.
 pub(in crate::simulation) fn create_load_source(
     scenario: &Scenario,
-    plan: OverloadPlan,
+    load: GateLoad,
     index: usize,
-    interval: u64,
 ) -> Option<Box<dyn LoadSource>> {
-    let stream = |purpose| Random::stream(scenario.seed, purpose);
+    let stream = |purpose| Random::stream(scenario.seed, &format!("{purpose} {index}"));
+    let interval = load.writers.map_or(0, |writers| writers.interval * writers.depth);
     let mut rng = stream("load gate");
-    let (process, leader_probe) = super::start_gate(scenario, plan.timeout, rng.next_u64());
+    let (process, leader_probe) = super::start_gate(scenario, load.timeout, rng.next_u64());
     Some(Box::new(LoadGate {
         index,
-        plan,
+        load,
         process,
         leader_probe,
         sockets: UpstreamSockets::new(SocketOwner::Load(index)),
@@ -77,10 +76,13 @@ impl LoadSource for LoadGate {
     }
 
     fn run(&mut self, context: &mut LoadContext<'_>) -> Option<u64> {
-        let has_bulk = self.plan.has_redis_load && context.level == LoadLevel::Overloaded;
-        let has_bystander = self.plan.is_alone && context.level != LoadLevel::Stopped;
-        if has_bulk && self.bulk_arrivals.take_due(context.now) {
-            self.send_bulk_write(context);
+        let writers = self.load.writers.filter(|_| context.level == LoadLevel::Overloaded);
+        let has_bystander = self.load.has_bystander && context.level != LoadLevel::Stopped;
+        while let Some(writers) = writers
+            && self.bulk_arrivals.take_due(context.now)
+            && self.has_room(writers)
+        {
+            self.send_bulk_writes(writers, context);
         }
         if has_bystander && self.bystander_arrivals.take_due(context.now) {
             let id = *self.bystander_connection.get_or_insert_with(|| self.process.connect());
@@ -99,21 +101,27 @@ impl LoadSource for LoadGate {
             }
         }
         let arrivals = [
-            has_bulk.then_some(self.bulk_arrivals.next_at),
-            has_bystander.then_some(self.bystander_arrivals.next_at),
+            writers.and_then(|writers| {
+                self.bulk_arrivals.deadline().or(self.has_room(writers).then_some(context.now))
+            }),
+            self.bystander_arrivals.deadline().filter(|_| has_bystander),
         ];
         Some(arrivals.into_iter().flatten().fold(self.process.next_deadline().as_nanos(), u64::min))
     }
 }
 
 impl LoadGate {
-    fn send_bulk_write(&mut self, context: &mut LoadContext<'_>) {
+    fn has_room(&self, writers: WriterPlan) -> bool {
+        (self.busy_connections.len() as u64) < writers.connections
+    }
+
+    fn send_bulk_writes(&mut self, writers: WriterPlan, context: &mut LoadContext<'_>) {
         let connection_id = self.idle_connections.pop().unwrap_or_else(|| self.process.connect());
-        let bulk = WriteKind::Bulk(self.plan.write_bytes);
-        if self.rng.permille(PIPELINE_PERMILLE) {
+        let bulk = WriteKind::Bulk(writers.bytes);
+        if writers.depth == 1 && self.rng.permille(PIPELINE_PERMILLE) {
             self.send(connection_id, &[WriteKind::Filler, bulk, WriteKind::Filler], context);
         } else {
-            self.send(connection_id, &[bulk], context);
+            self.send(connection_id, &vec![bulk; writers.depth as usize], context);
         }
     }
 

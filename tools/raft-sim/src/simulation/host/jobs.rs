@@ -59,7 +59,7 @@ impl Simulation {
     fn choose_job_duration(&mut self) -> (u64, bool) {
         let election_timeout = self.faults.election_timeout;
         let is_long = self.phase == SimulationPhase::Faulty
-            && self.scenario.lone_overload().is_none()
+            && !self.scenario.measures_throughput()
             && self.job_rng.permille(LONG_JOB_PERMILLE);
         let long_nanos = (election_timeout / 8, 4 * election_timeout);
         let (min, max) = if is_long { long_nanos } else { TYPICAL_JOB_NANOS };

@@ -98,6 +98,7 @@ impl Simulation {
             rng,
             feature_level,
             treats_data_as_large: self.scenario.treats_data_as_large(host_id),
+            fixed_write_window: self.scenario.flows.as_ref().and_then(|plan| plan.fixed_window),
             workers: None,
             log_work: None,
             file_work: None,

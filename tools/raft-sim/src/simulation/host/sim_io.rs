@@ -138,6 +138,7 @@ pub(crate) struct SimIo {
     pub(crate) feature_level: u32,
     /// Whether the node uses the code paths for large snapshots and entries even for small ones.
     pub(crate) treats_data_as_large: bool,
+    pub(crate) fixed_write_window: Option<(u64, u64)>,
     pub(crate) workers: Option<DiskWorkers>,
     /// The next work for the log thread.
     pub(crate) log_work: Option<LogWork>,
@@ -172,6 +173,10 @@ impl Io for SimIo {
 
     fn negotiates_snapshot_window(&self) -> bool {
         self.feature_level == FEATURE_LEVEL
+    }
+
+    fn fixed_write_window(&self) -> Option<(u64, u64)> {
+        self.fixed_write_window
     }
 
     fn treats_data_as_large(&self) -> bool {

@@ -38,7 +38,8 @@ impl Simulation {
         let Some(server) = self.hosts[host_id].server.as_ref() else { return Ok(()) };
         let extra_bytes = if self.scenario.has_long_history() { LARGE_VALUES_BYTES } else { 0 };
         // An entry is never split, so a large entry produces a larger frame.
-        let has_redis_load = self.scenario.overload.is_some_and(|plan| plan.has_redis_load);
+        let has_redis_load = self.scenario.overload.is_some_and(|plan| plan.has_redis_load)
+            || self.scenario.flows.is_some();
         let batch_bytes = if has_redis_load { GATE_BATCH_BYTES } else { 0 };
         let max_frame = MAX_BULK_FRAME_BYTES as u64 + extra_bytes.max(batch_bytes);
         let max_poll = if self.scenario.has_long_history() { MAX_POLL_BYTES } else { 0 };

@@ -7,10 +7,14 @@
 //! latency. Otherwise the overload lasts for a few seconds among the other faults, and only the
 //! outcomes of the writes are checked. Times are in nanoseconds.
 
+pub(super) mod flows;
 pub(super) mod history;
 mod native;
 mod promises;
+mod requests;
 pub(super) mod slow_machine;
+
+use std::time::Duration;
 
 use raft_client::LeaderInfo;
 
@@ -22,7 +26,7 @@ use super::invariants::CheckError;
 use super::network::EgressLimit;
 use super::random::Random;
 use super::report::recorder;
-use super::scenario::{Bottleneck, OverloadPlan, Scenario};
+use super::scenario::{Bottleneck, OverloadPlan, Route, Scenario, WriterPlan};
 use super::{Simulation, gates};
 
 const MILLISECOND: u64 = 1_000_000;
@@ -60,6 +64,15 @@ pub(super) struct LoadContext<'a> {
     pub(super) history: &'a mut LoadHistory,
 }
 
+/// The clients of a gate.
+#[derive(Clone, Copy, Debug)]
+#[cfg_attr(not(feature = "store"), expect(dead_code))]
+pub(super) struct GateLoad {
+    pub(super) writers: Option<WriterPlan>,
+    pub(super) has_bystander: bool,
+    pub(super) timeout: Duration,
+}
+
 /// A process that sends writes. Its sockets belong to `SocketOwner::Load` with its index.
 pub(super) trait LoadSource {
     /// Notes an event on a socket. A run follows.
@@ -69,25 +82,31 @@ pub(super) trait LoadSource {
     fn run(&mut self, context: &mut LoadContext<'_>) -> Option<u64>;
 }
 
-/// The times at which a client sends.
+/// The times at which a client sends. With an interval of zero, a write is always due.
 pub(super) struct Arrivals {
     mean_interval: u64,
-    pub(super) next_at: u64,
+    next_at: u64,
     rng: Random,
 }
 
 impl Arrivals {
     pub(super) const fn new(mean_interval: u64, mut rng: Random) -> Arrivals {
-        Arrivals { mean_interval, next_at: rng.below(mean_interval), rng }
+        let next_at = if mean_interval == 0 { 0 } else { rng.below(mean_interval) };
+        Arrivals { mean_interval, next_at, rng }
     }
 
     /// Returns whether a write is due, and if so, chooses the time of the next one.
     pub(super) const fn take_due(&mut self, now: u64) -> bool {
         let is_due = now >= self.next_at;
-        if is_due {
+        if is_due && self.mean_interval > 0 {
             self.next_at = now + self.mean_interval / 2 + self.rng.below(self.mean_interval);
         }
         is_due
+    }
+
+    /// When the next write is due. `None` if only a response can allow another one.
+    pub(super) fn deadline(&self) -> Option<u64> {
+        (self.mean_interval > 0).then_some(self.next_at)
     }
 }
 
@@ -107,8 +126,19 @@ impl Load {
             let interval = plan.write_nanos * kind_count / LOAD_FACTOR;
             sources = native::create_sources(scenario, plan, interval);
             if scenario.runs_store() && (plan.has_redis_load || plan.is_alone) {
-                sources.extend(gates::create_load_source(scenario, plan, sources.len(), interval));
+                let (route, bytes) = (Route::Gate, plan.write_bytes);
+                let writers =
+                    WriterPlan { route, bytes, connections: u64::MAX, depth: 1, interval };
+                let load = GateLoad {
+                    writers: plan.has_redis_load.then_some(writers),
+                    has_bystander: plan.is_alone,
+                    timeout: plan.timeout,
+                };
+                sources.extend(gates::create_load_source(scenario, load, sources.len()));
             }
+        }
+        if let Some(plan) = &scenario.flows {
+            sources = flows::create_sources(scenario, plan);
         }
         let sources = sources.into_iter().map(|source| (source, Timer::default())).collect();
         Load { sources, level: LoadLevel::Calm, history: LoadHistory::default() }
@@ -148,16 +178,22 @@ impl Simulation {
             let plan = plan.filter(|plan| plan.bottleneck == bottleneck)?;
             Some(plan.write_nanos / plan.write_bytes)
         };
-        // The leader's link carries each write once for each follower.
-        let follower_count = self.scenario.initial_nodes.saturating_sub(1).max(1) as u64;
-        self.network.borrow_mut().egress_limit = nanos_per_byte(Bottleneck::Link).map(|nanos| {
-            let nanos_per_byte = nanos / follower_count;
-            let buffer_bytes = (SEND_BUFFER_TIME / nanos_per_byte).max(MIN_SEND_BUFFER_BYTES);
-            EgressLimit { nanos_per_byte, send_buffer_bytes: buffer_bytes as usize }
-        });
+        self.limit_links(nanos_per_byte(Bottleneck::Link), 0);
         for host in &self.hosts {
             host.disk.limit_throughput(nanos_per_byte(Bottleneck::Disk).unwrap_or_default());
         }
+    }
+
+    /// Makes the leader's link take this long for each byte of a write, which it carries once for
+    /// each follower.
+    fn limit_links(&mut self, nanos_per_byte: Option<u64>, round_trip: u64) {
+        let follower_count = self.scenario.initial_nodes.saturating_sub(1).max(1) as u64;
+        self.network.borrow_mut().egress_limit = nanos_per_byte.map(|nanos| {
+            let nanos_per_byte = (nanos / follower_count).max(1);
+            let buffer_bytes =
+                ((SEND_BUFFER_TIME + round_trip) / nanos_per_byte).max(MIN_SEND_BUFFER_BYTES);
+            EgressLimit { nanos_per_byte, send_buffer_bytes: buffer_bytes as usize }
+        });
     }
 
     fn set_load_level(&mut self, level: LoadLevel) {

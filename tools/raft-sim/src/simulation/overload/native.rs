@@ -5,15 +5,18 @@ use std::time::Duration;
 
 use raft_client::{ClientError, ClientRequest, RejectionReason, Session};
 use raft_model::{LogTime, Time};
-use raft_state::kv::{Command, Operation, SESSION_WINDOW, SessionHeader, SessionId};
+use raft_state::kv::{SESSION_WINDOW, SessionHeader, SessionId};
 use raft_wire::ReplyBody;
 
 use super::history::{Outcome, WriteKind};
-use super::{Arrivals, BYSTANDER_INTERVAL, LoadContext, LoadLevel, LoadSource, SECOND};
+use super::{Arrivals, BYSTANDER_INTERVAL, LoadContext, LoadLevel, LoadSource, SECOND, requests};
 use crate::simulation::clients::dispatchers::SharedDispatcher;
 use crate::simulation::network::SocketOwner;
 use crate::simulation::random::Random;
-use crate::simulation::scenario::{OverloadPlan, Scenario};
+use crate::simulation::scenario::{OverloadPlan, Route, Scenario, WriterPlan};
+
+/// The first clients are bystanders, one with a session and one without.
+pub(super) const BYSTANDER_COUNT: usize = 2;
 
 /// The number of clients that send at a fixed rate, without waiting for responses. They alone offer
 /// the planned load.
@@ -29,13 +32,6 @@ const SESSION_TIMEOUT: Duration = Duration::from_secs(2);
 const SETUP_TAG: usize = usize::MAX;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Role {
-    Pipelined,
-    Single,
-    Bystander,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum SessionState {
     /// The client doesn't use sessions.
     Unused,
@@ -48,8 +44,9 @@ enum SessionState {
 
 struct NativeClient {
     index: usize,
-    role: Role,
-    plan: OverloadPlan,
+    /// `None` for a bystander.
+    writer: Option<WriterPlan>,
+    timeout: Duration,
     machine_name: Option<&'static str>,
     shared: SharedDispatcher,
     arrivals: Arrivals,
@@ -63,17 +60,14 @@ struct NativeClient {
     has_just_renewed: bool,
 }
 
-/// Creates the native clients. Together they send a bulk write every `interval` nanoseconds or more
-/// often. Every other client uses a session.
+/// Creates the clients of an overload. Together they send a bulk write every `interval` nanoseconds or more
+/// often.
 pub(super) fn create_sources(
     scenario: &Scenario,
     plan: OverloadPlan,
     interval: u64,
 ) -> Vec<Box<dyn LoadSource>> {
-    let mut roles = Vec::new();
-    if plan.is_alone {
-        roles.extend([Role::Bystander; 2]);
-    }
+    let mut clients = vec![None; if plan.is_alone { BYSTANDER_COUNT } else { 0 }];
     if plan.has_native_load {
         let (min, max) = SINGLE_CLIENT_COUNT;
         let single_count = Random::stream(scenario.seed, "single clients").log_uniform(min, max);
@@ -81,38 +75,50 @@ pub(super) fn create_sources(
         // No order of service could give a response within a second to any number of them.
         let small_write_cost = plan.cost_nanos(0).max(1);
         let single_count = single_count.min(SECOND / 2 / small_write_cost);
-        roles.extend([Role::Pipelined; PIPELINED_CLIENT_COUNT as usize]);
-        roles.extend((0..single_count).map(|_| Role::Single));
+        for (connections, depth, interval) in [
+            (PIPELINED_CLIENT_COUNT, SESSION_WINDOW, interval),
+            (single_count, 1, plan.write_nanos / single_count),
+        ] {
+            let (route, bytes) = (Route::Direct, plan.write_bytes);
+            let writer = WriterPlan { route, bytes, connections, depth, interval };
+            clients.extend((0..connections).map(|_| Some(writer)));
+        }
     }
-    let create = |(index, role)| {
-        let mut rng = Random::stream(scenario.seed, &format!("load {index}"));
-        let mean_interval = match role {
-            Role::Pipelined => interval * PIPELINED_CLIENT_COUNT,
-            Role::Single => plan.write_nanos,
-            Role::Bystander => BYSTANDER_INTERVAL,
-        };
-        Box::new(NativeClient {
-            index,
-            role,
-            plan,
-            machine_name: scenario.machine_name,
-            shared: SharedDispatcher::new(scenario, SocketOwner::Load(index), &mut rng),
-            arrivals: Arrivals::new(mean_interval, rng),
-            session: if index % 2 == 0 { SessionState::Closed } else { SessionState::Unused },
-            session_name: format!("load {index}").into_bytes(),
-            last_seq: 0,
-            pending: BTreeMap::new(),
-            has_just_renewed: false,
-        }) as Box<dyn LoadSource>
-    };
-    roles.into_iter().enumerate().map(create).collect()
+    let create = |(index, writer)| create_source(scenario, index, writer, plan.timeout);
+    clients.into_iter().enumerate().map(create).collect()
+}
+
+/// Creates one connection of `writer`, or a bystander. Every other client uses a session.
+pub(super) fn create_source(
+    scenario: &Scenario,
+    index: usize,
+    writer: Option<WriterPlan>,
+    timeout: Duration,
+) -> Box<dyn LoadSource> {
+    let mut rng = Random::stream(scenario.seed, &format!("load {index}"));
+    let interval = writer.map_or(BYSTANDER_INTERVAL, |writer| writer.interval * writer.connections);
+    let has_session = index.is_multiple_of(2) && writer.is_none_or(|it| it.depth <= SESSION_WINDOW);
+    Box::new(NativeClient {
+        index,
+        writer,
+        timeout,
+        machine_name: scenario.machine_name,
+        shared: SharedDispatcher::new(scenario, SocketOwner::Load(index), &mut rng),
+        arrivals: Arrivals::new(interval, rng),
+        session: if has_session { SessionState::Closed } else { SessionState::Unused },
+        session_name: format!("load {index}").into_bytes(),
+        last_seq: 0,
+        pending: BTreeMap::new(),
+        has_just_renewed: false,
+    })
 }
 
 impl LoadSource for NativeClient {
     fn run(&mut self, context: &mut LoadContext<'_>) -> Option<u64> {
-        if self.is_active(context.level) && self.arrivals.take_due(context.now) {
-            self.send_next(context);
-        }
+        while self.is_active(context.level)
+            && self.arrivals.take_due(context.now)
+            && self.send_next(context)
+        {}
         self.shared.run_iteration(context.network, context.leader.clone(), context.now);
         let mut has_new_request = false;
         while let Some((tag, result)) = self.shared.dispatcher.take_completed() {
@@ -121,10 +127,11 @@ impl LoadSource for NativeClient {
             } else {
                 self.finish_write(tag, &result, context);
             }
+            has_new_request |= self.arrivals.deadline().is_none();
         }
         let deadlines = [
             has_new_request.then_some(context.now),
-            self.is_active(context.level).then_some(self.arrivals.next_at),
+            self.arrivals.deadline().filter(|_| self.is_active(context.level)),
             self.shared.dispatcher.next_deadline().map(Time::as_nanos),
         ];
         deadlines.into_iter().flatten().min()
@@ -134,37 +141,41 @@ impl LoadSource for NativeClient {
 impl NativeClient {
     fn is_active(&self, level: LoadLevel) -> bool {
         match level {
-            LoadLevel::Calm => self.role == Role::Bystander || self.session == SessionState::Closed,
+            LoadLevel::Calm => self.writer.is_none() || self.session == SessionState::Closed,
             LoadLevel::Overloaded => true,
             LoadLevel::Stopped => false,
         }
     }
 
-    fn send_next(&mut self, context: &mut LoadContext<'_>) {
+    /// Returns false if the client has to wait for a response first.
+    fn send_next(&mut self, context: &mut LoadContext<'_>) -> bool {
         let opened_at = match self.session {
             SessionState::Unused => None,
             SessionState::Open(opened_at) => Some(opened_at),
-            SessionState::Querying | SessionState::Opening(_) => return,
-            SessionState::Closed if !self.pending.is_empty() => return,
+            SessionState::Querying | SessionState::Opening(_) => return false,
+            SessionState::Closed if !self.pending.is_empty() => return false,
             SessionState::Closed => {
                 self.session = SessionState::Querying;
                 let request = Session::state_request(&self.session_name);
-                return self.submit(request, SETUP_TAG, context.now);
+                self.submit(request, SETUP_TAG, context.now);
+                return false;
             }
         };
         let seq = self.last_seq + 1;
         let lowest = self.pending.values().next().copied().unwrap_or(seq);
-        let window = if self.role == Role::Pipelined { SESSION_WINDOW } else { 1 };
-        if seq - lowest >= window {
-            return;
+        if seq - lowest >= self.writer.map_or(1, |writer| writer.depth) {
+            return false;
         }
         // A session's holder alternates, because only a write proves that the session is the same.
-        let renewed = opened_at.filter(|_| self.role == Role::Bystander && !self.has_just_renewed);
+        let renewed = opened_at.filter(|_| self.writer.is_none() && !self.has_just_renewed);
         self.has_just_renewed = renewed.is_some();
-        let kind = match self.role {
-            Role::Bystander if renewed.is_some() => WriteKind::Renewal,
-            Role::Bystander => WriteKind::Bystander,
-            Role::Pipelined | Role::Single => WriteKind::Bulk(self.plan.write_bytes),
+        let (route, kind) = match self.writer {
+            None if renewed.is_some() => (Route::Direct, WriteKind::Renewal),
+            None => (Route::Direct, WriteKind::Bystander),
+            Some(WriterPlan { route: Route::Mixed, .. }) if seq.is_multiple_of(4) => {
+                (Route::Executor, WriteKind::Bulk(0))
+            }
+            Some(writer) => (writer.route, WriteKind::Bulk(writer.bytes)),
         };
         let (id, key, value) = context.history.start((self.index, 0), kind, context.now);
         let session = opened_at.map(|opened_at| SessionHeader {
@@ -175,25 +186,23 @@ impl NativeClient {
         let request = match (renewed, self.machine_name) {
             (Some(opened_at), _) => self.open_request(opened_at),
             (None, Some(name)) => ClientRequest::propose(session, name, value.as_bytes()),
-            (None, None) => {
-                let operation = Operation::Put { key: key.as_bytes(), value: value.as_bytes() };
-                ClientRequest::command(&Command::Change { session, operation })
-            }
+            (None, None) => requests::put(route, session, key, value),
         };
         self.last_seq = seq;
         self.pending.insert(id, seq);
         self.submit(request, id, context.now);
+        true
     }
 
     /// Returns the request that opens or renews the session.
     fn open_request(&self, opened_at: LogTime) -> Result<ClientRequest, ClientError> {
-        let timeout = (self.role == Role::Bystander).then_some(SESSION_TIMEOUT);
+        let timeout = self.writer.is_none().then_some(SESSION_TIMEOUT);
         Session::new(&self.session_name, opened_at).with_timeout(timeout).open()
     }
 
     fn submit(&mut self, request: Result<ClientRequest, ClientError>, tag: usize, now: u64) {
         let request = request.expect("the request is within the limits");
-        self.shared.dispatcher.submit(request, tag, Time::from_nanos(now), self.plan.timeout);
+        self.shared.dispatcher.submit(request, tag, Time::from_nanos(now), self.timeout);
     }
 
     /// Takes the next step in opening the session. Returns whether it has submitted a request.

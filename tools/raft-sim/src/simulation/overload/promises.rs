@@ -20,7 +20,7 @@ use crate::simulation::scenario::{Bottleneck, OverloadPlan};
 const MIN_LOAD_FACTOR: u64 = 10;
 const MIN_THROUGHPUT_PERCENT: u64 = 80;
 const MAX_UNKNOWN_PERCENT: usize = 1;
-const MAX_BYSTANDER_LATENCY: u64 = SECOND;
+pub(super) const MAX_BYSTANDER_LATENCY: u64 = SECOND;
 
 /// How soon after the drain the latency must be normal.
 const RECOVERY_TIME: u64 = 2 * SECOND;
@@ -35,7 +35,7 @@ const LATENCY_TOLERANCE: u64 = 20 * MILLISECOND;
 const MIN_STEADY_TIME: u64 = 4 * SECOND;
 
 /// The limit for the bootstrap and for the drain.
-const MAX_WAIT: u64 = 60 * SECOND;
+pub(super) const MAX_WAIT: u64 = 60 * SECOND;
 
 /// The periods of a run.
 struct Periods {
@@ -81,7 +81,7 @@ impl Simulation {
         start..self.now
     }
 
-    fn highest_term(&self) -> Option<Term> {
+    pub(super) fn highest_term(&self) -> Option<Term> {
         self.observed.iter().map(|observed| observed.term).max()
     }
 
@@ -101,9 +101,9 @@ impl Simulation {
         let (offered, acknowledged) = percent_of_capacity(history, plan, &periods.steady);
         let results = [
             check_throughput(offered, acknowledged, &periods.steady),
-            check_unknown_outcomes(history),
-            check_sessions(history),
-            check_bystanders(history),
+            check_unknown_outcomes(&history.writes),
+            check_sessions(&history.writes),
+            check_bystanders(&history.writes, MAX_BYSTANDER_LATENCY),
             history.check_order(&positions),
             ensure(self.highest_term() == term, || "there was an election".to_owned()),
             check_recovery(history, plan, periods),
@@ -128,7 +128,7 @@ impl Simulation {
     }
 }
 
-fn ensure(holds: bool, describe: impl FnOnce() -> String) -> Result<(), CheckError> {
+pub(super) fn ensure(holds: bool, describe: impl FnOnce() -> String) -> Result<(), CheckError> {
     if holds { Ok(()) } else { Err(describe()) }
 }
 
@@ -166,24 +166,24 @@ fn check_throughput(
     })
 }
 
-fn check_unknown_outcomes(history: &LoadHistory) -> Result<(), CheckError> {
+pub(super) fn check_unknown_outcomes(writes: &[LoadWrite]) -> Result<(), CheckError> {
     let is_unknown = |write: &&LoadWrite| matches!(write.outcome(), None | Some(Outcome::Unknown));
-    let (unknown, total) = (history.writes.iter().filter(is_unknown).count(), history.writes.len());
+    let (unknown, total) = (writes.iter().filter(is_unknown).count(), writes.len());
     ensure(100 * unknown < MAX_UNKNOWN_PERCENT * total, || {
         format!("{unknown} of {total} writes have an unknown outcome")
     })
 }
 
-fn check_sessions(history: &LoadHistory) -> Result<(), CheckError> {
-    let lost = history.writes.iter().find(|write| write.outcome() == Some(Outcome::SessionLost));
+pub(super) fn check_sessions(writes: &[LoadWrite]) -> Result<(), CheckError> {
+    let lost = writes.iter().find(|write| write.outcome() == Some(Outcome::SessionLost));
     lost.map_or(Ok(()), |write| Err(format!("client {:?} lost its session", write.client)))
 }
 
-fn check_bystanders(history: &LoadHistory) -> Result<(), CheckError> {
-    let mut writes = history.writes.iter().filter(|write| write.kind.is_from_bystander());
+pub(super) fn check_bystanders(writes: &[LoadWrite], max_latency: u64) -> Result<(), CheckError> {
+    let mut writes = writes.iter().filter(|write| write.kind.is_from_bystander());
     writes.try_for_each(|write| {
         let is_served = write.outcome() == Some(Outcome::Acknowledged);
-        ensure(is_served && latency(write) <= MAX_BYSTANDER_LATENCY, || {
+        ensure(is_served && latency(write) <= max_latency, || {
             let [sent_at, latency] = [write.sent_at, latency(write)].map(Duration::from_nanos);
             let (client, outcome) = (write.client, write.outcome().unwrap_or(Outcome::Unknown));
             format!("bystander {client:?} wrote at {sent_at:?}: {outcome:?} after {latency:?}")

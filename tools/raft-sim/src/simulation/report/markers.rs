@@ -31,6 +31,8 @@ const MARKERS: &[Marker] = &[
     ("world", "guard lost in an outage", "loses a guard in an outage"),
     ("world", "guard lost in a restore", "loses a guard in a restore"),
     ("world", "guards with a silent follower", "passes locks on while a follower is silent"),
+    ("world", "flows compared", "keeps up with the best fixed window"),
+    ("world", "flows skipped", "has no fixed window that keeps the guarantees"),
     ("world", "overloaded link", "copes with an overloaded link"),
     ("world", "overloaded disk", "copes with an overloaded disk"),
     ("world", "overloaded state machine", "copes with an overloaded state machine"),

@@ -5,6 +5,7 @@
 //! creates its own stream returns the same value on every call. `permille(n)` is true with
 //! probability `n / 1000`.
 
+mod flows;
 mod overload;
 mod sampling;
 
@@ -14,7 +15,10 @@ use std::time::Duration;
 use clap::ValueEnum;
 use raft_state::kv::FEATURE_LEVEL;
 
-pub(crate) use self::overload::{Bottleneck, GATE_BATCH_BYTES, OverloadPlan, SLOW_MACHINE_NAME};
+pub(crate) use self::flows::{Conditions, FlowPlan};
+pub(crate) use self::overload::{
+    Bottleneck, GATE_BATCH_BYTES, OverloadPlan, Route, SLOW_MACHINE_NAME, WriterPlan,
+};
 pub(crate) use self::sampling::generate_network_conditions;
 use self::sampling::{
     choose_faults, choose_spare_count, generate_short_log_settings, generate_snapshot_settings,
@@ -125,6 +129,9 @@ pub enum Fault {
     /// Programs take locks and register ephemeral keys, and cancel their calls, through outages,
     /// pauses and restores. Excludes all other faults and clients.
     Guards,
+    /// Clients saturate a healthy cluster with random links, disks and writes. Its throughput is
+    /// compared with what fixed write windows achieve. Excludes all other faults and clients.
+    Flows,
 }
 
 /// The faults that a calm scenario (see `is_calm`) may have. It always has the first two, so that
@@ -165,6 +172,8 @@ impl Fault {
             // Most simulations should run only the newest version.
             Fault::Upgrades => 200,
             Fault::Drills | Fault::Archives | Fault::Overloads | Fault::Guards => 40,
+            // Such a seed consists of several long runs.
+            Fault::Flows => 10,
             Fault::Accidents | Fault::Copies => 60,
             Fault::Gates => 250,
             Fault::Etcd | Fault::Priorities | Fault::SlowReplays => 300,
@@ -238,6 +247,7 @@ pub struct Scenario {
     /// Whether replays are slow, and only crashes and shutdowns can keep clients waiting.
     pub(crate) is_calm: bool,
     pub(crate) overload: Option<OverloadPlan>,
+    pub(crate) flows: Option<FlowPlan>,
     pub(crate) key_count: u64,
     pub(crate) value_bytes: u64,
     /// A client's mean think time between two operations.
@@ -261,7 +271,7 @@ impl Scenario {
     #[must_use]
     #[cfg(feature = "store")]
     pub fn generate(seed: u64, overrides: &ScenarioOverrides) -> Scenario {
-        Scenario::generate_for(None, seed, overrides).with_overload(overrides)
+        Scenario::generate_for(None, seed, overrides).with_overload(overrides).with_flows(overrides)
     }
 
     fn generate_for(
@@ -335,6 +345,7 @@ impl Scenario {
             has_short_logs,
             is_calm,
             overload: None,
+            flows: None,
             key_count: rng.log_uniform(2, 64),
             value_bytes: if has_short_logs { 4096 } else { rng.log_uniform(8, max_value_bytes) },
             think_nanos: if has_short_logs && !is_low_traffic {
@@ -384,7 +395,11 @@ impl Scenario {
 
     /// Whether there may be clients that would disturb a scenario which measures times.
     pub(super) fn has_usual_clients(&self) -> bool {
-        self.lone_overload().is_none() && !self.has_fault(Fault::Guards)
+        !self.measures_throughput() && !self.has_fault(Fault::Guards)
+    }
+
+    pub(super) fn measures_throughput(&self) -> bool {
+        self.lone_overload().is_some() || self.flows.is_some()
     }
 
     /// Whether nodes keep a long change history. If so, the etcd clients write large values.
@@ -508,6 +523,7 @@ impl fmt::Display for Scenario {
             self.election_timeout,
             self.segment_bytes
         )?;
-        self.overload.map_or(Ok(()), |plan| write!(f, ", {plan:?}"))
+        self.overload.map_or(Ok(()), |plan| write!(f, ", {plan:?}"))?;
+        self.flows.as_ref().map_or(Ok(()), |plan| write!(f, ", {plan}"))
     }
 }

@@ -21,6 +21,34 @@ pub(crate) enum Bottleneck {
     StateMachine,
 }
 
+/// How a writer's commands get into the log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Route {
+    /// Puts, or the commands of a custom state machine.
+    Direct,
+    /// Batches of Redis commands, which the leader executes first.
+    Executor,
+    /// Three puts and then a small batch for the executor, as in an import.
+    Mixed,
+    Etcd,
+    /// A Redis client of a gate.
+    Gate,
+}
+
+/// Clients that send the same kind of writes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WriterPlan {
+    pub(crate) route: Route,
+    /// The size of a value.
+    pub(crate) bytes: u64,
+    pub(crate) connections: u64,
+    /// How many writes each connection may have in flight.
+    pub(crate) depth: u64,
+    /// The mean time between two writes of all connections together. With zero, they send whenever
+    /// they may.
+    pub(crate) interval: u64,
+}
+
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OverloadPlan {
     pub(crate) bottleneck: Bottleneck,
@@ -82,8 +110,7 @@ impl OverloadPlan {
 }
 
 impl Scenario {
-    /// Plans the overload, if there is one. If it is the only fault, the nodes get settings close
-    /// to the defaults, since the usual tiny limits would be the bottleneck.
+    /// Plans the overload, if there is one.
     pub(super) fn with_overload(self, overrides: &ScenarioOverrides) -> Scenario {
         if !self.has_fault(Fault::Overloads) {
             return self;
@@ -97,8 +124,16 @@ impl Scenario {
         Scenario {
             overload: Some(plan),
             machine_name: has_slow_machine.then_some(SLOW_MACHINE_NAME),
-            client_count: 0,
             duration: overrides.duration.unwrap_or(Duration::from_secs(5)),
+            ..self.with_default_settings()
+        }
+    }
+
+    /// Gives the nodes settings close to the defaults, since the usual tiny limits would be the
+    /// bottleneck, and removes the usual clients.
+    pub(super) fn with_default_settings(self) -> Scenario {
+        Scenario {
+            client_count: 0,
             election_timeout: Duration::from_millis(500),
             heartbeat_interval: Duration::from_millis(50),
             segment_bytes: 8 << 20,
@@ -124,7 +159,8 @@ impl Scenario {
 
     /// Returns how long the state machine takes for each entry, if it is the bottleneck.
     pub(crate) fn slow_entry_time(&self) -> Option<Duration> {
-        let plan = self.overload.filter(|plan| plan.bottleneck == Bottleneck::StateMachine)?;
-        Some(Duration::from_nanos(plan.write_nanos))
+        let plan = self.overload.filter(|plan| plan.bottleneck == Bottleneck::StateMachine);
+        let of_flows = || self.flows.as_ref()?.conditions.entry_time;
+        plan.map(|plan| Duration::from_nanos(plan.write_nanos)).or_else(of_flows)
     }
 }

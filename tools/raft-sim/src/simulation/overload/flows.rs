@@ -1,0 +1,240 @@
+//! The fault `Flows`: checks that flow control costs no throughput, in any environment.
+//!
+//! A seed consists of several runs in the same environment:
+//!
+//! 1. The *oracle* tries ever smaller fixed windows, until one keeps the guarantees for overloads.
+//!    If none does, the seed is skipped.
+//! 2. With its own window, the cluster must keep them too, at nearly the oracle's throughput.
+//! 3. It must reject nothing if the writers send less than half of what the oracle achieved.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use super::history::{LoadWrite, Outcome};
+use super::promises::{
+    MAX_BYSTANDER_LATENCY, MAX_WAIT, check_bystanders, check_sessions, check_unknown_outcomes,
+    ensure,
+};
+use super::{GateLoad, LoadLevel, LoadSource, MILLISECOND, SECOND, native};
+use crate::simulation::invariants::CheckError;
+use crate::simulation::network::NetworkConditions;
+use crate::simulation::report::recorder;
+use crate::simulation::scenario::{Conditions, FlowPlan, Route, Scenario, WriterPlan};
+use crate::simulation::{RunReport, Simulation, gates};
+
+const MIN_THROUGHPUT_PERCENT: u64 = 85;
+const LIGHT_LOAD_PERCENT: u64 = 45;
+
+/// The fixed windows hold what the bottleneck takes in these times.
+const WINDOW_MILLIS: [u64; 7] = [1000, 700, 500, 350, 200, 100, 40];
+
+/// A window that only just keeps the guarantee may have been lucky with the order of slow syncs.
+const ORACLE_LATENCY: u64 = MAX_BYSTANDER_LATENCY * 4 / 5;
+
+/// How long the load lasts under the earlier conditions, and then until the measurement.
+const EARLIER_TIME: u64 = 4 * SECOND;
+const ADAPTATION_TIME: u64 = 6 * SECOND;
+
+/// A fixed window only has to fill.
+const FILL_TIME: u64 = 2 * SECOND;
+
+/// The clients' default.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What a write adds to the throughput besides its value, as in the leader's fair queue.
+const WRITE_OVERHEAD_BYTES: u64 = 256;
+
+/// The writer of each source, by its position in the plan. `None` for a bystander.
+fn writers_of_sources(plan: &FlowPlan) -> impl Iterator<Item = Option<usize>> {
+    let writers = plan.writers.iter().enumerate().flat_map(|(position, writer)| {
+        let count = if writer.route == Route::Gate { 1 } else { writer.connections };
+        (0..count).map(move |_| Some(position))
+    });
+    [None; native::BYSTANDER_COUNT].into_iter().chain(writers)
+}
+
+pub(super) fn create_sources(scenario: &Scenario, plan: &FlowPlan) -> Vec<Box<dyn LoadSource>> {
+    let writers = writers_of_sources(plan).map(|position| Some(plan.writers[position?]));
+    let create = |(index, writer): (usize, Option<WriterPlan>)| match writer {
+        Some(WriterPlan { route: Route::Gate, .. }) => {
+            let load = GateLoad { writers: writer, has_bystander: true, timeout: TIMEOUT };
+            gates::create_load_source(scenario, load, index)
+        }
+        _ => Some(native::create_source(scenario, index, writer, TIMEOUT)),
+    };
+    writers.enumerate().filter_map(create).collect()
+}
+
+/// One run.
+struct Trial {
+    sim: Simulation,
+    /// When the throughput was measured.
+    period: Range<u64>,
+    /// Whether the guarantees held during that time.
+    guarantees: Result<(), CheckError>,
+}
+
+pub(in crate::simulation) fn run(
+    scenario: &Scenario,
+    plan: &FlowPlan,
+    is_verbose: bool,
+) -> RunReport {
+    let oracle = match find_oracle(scenario, plan) {
+        Ok(oracle) => oracle,
+        Err(last) => {
+            recorder::mark("world", "flows skipped");
+            return last.into_report();
+        }
+    };
+    let (target, light_plan) = (oracle.throughput(), oracle.light_plan());
+    let window = oracle.plan().fixed_window;
+    drop(oracle);
+    let light = Trial::run(scenario, light_plan, false);
+    let rejections = light.check_no_rejections();
+    if light.sim.violation.is_some() {
+        return light.sim.into_report();
+    }
+    drop(light);
+    let mut real = Trial::run(scenario, plan.clone(), is_verbose);
+    let percent = 100 * real.throughput() / target.max(1);
+    let summary = format!("{percent} % of the {target} B/s of the fixed window {window:?}");
+    let throughput = ensure(percent >= MIN_THROUGHPUT_PERCENT, || format!("only {summary}"));
+    let broken = [throughput, real.guarantees, rejections].into_iter().filter_map(Result::err);
+    let broken = Vec::from_iter(broken);
+    real.sim.log_event(None, || format!("the throughput is {summary}"));
+    if broken.is_empty() {
+        recorder::mark("world", "flows compared");
+    } else {
+        real.sim.report_violation(format!("flows: {}", broken.join("; ")));
+    }
+    real.sim.into_report()
+}
+
+/// Returns the run with the largest window that keeps the guarantees, or else the last simulation.
+fn find_oracle(scenario: &Scenario, plan: &FlowPlan) -> Result<Trial, Box<Simulation>> {
+    let mut last = None;
+    for millis in WINDOW_MILLIS {
+        let bytes = plan.conditions.capacity() * millis / 1000;
+        let entry_time = plan.conditions.entry_time.unwrap_or_default().as_nanos() as u64;
+        let entries = (millis * MILLISECOND).checked_div(entry_time).unwrap_or(u64::MAX).max(1);
+        let plan = FlowPlan { earlier: None, fixed_window: Some((bytes, entries)), ..plan.clone() };
+        let trial = Trial::run(scenario, plan, false);
+        match (&trial.sim.violation, &trial.guarantees) {
+            (Some(_), _) => return Err(Box::new(trial.sim)),
+            (None, Ok(())) => return Ok(trial),
+            (None, Err(_)) => last = Some(Box::new(trial.sim)),
+        }
+    }
+    Err(last.expect("there are windows"))
+}
+
+impl Trial {
+    fn run(scenario: &Scenario, plan: FlowPlan, is_verbose: bool) -> Trial {
+        let (conditions, is_fixed) = (plan.conditions, plan.fixed_window.is_some());
+        let scenario = Scenario { flows: Some(plan.clone()), ..scenario.clone() };
+        let mut sim = Simulation::new(&scenario, is_verbose);
+        if !sim.run_until(MAX_WAIT, Simulation::has_ready_leader) {
+            sim.report_violation("flows: no leader is elected".to_owned());
+        }
+        sim.set_conditions(plan.earlier.unwrap_or(conditions));
+        // The clients connect and open their sessions.
+        sim.set_load_level(LoadLevel::Calm);
+        sim.run_for(2 * SECOND);
+        sim.set_load_level(LoadLevel::Overloaded);
+        if plan.earlier.is_some() {
+            sim.run_for(EARLIER_TIME);
+            sim.set_conditions(conditions);
+        }
+        sim.run_for(if is_fixed { FILL_TIME } else { ADAPTATION_TIME });
+        let max_latency = if is_fixed { ORACLE_LATENCY } else { MAX_BYSTANDER_LATENCY };
+        let start = sim.now;
+        let guarantees = sim.measure(max_latency, is_fixed);
+        Trial { sim, period: start..start + scenario.duration.as_nanos() as u64, guarantees }
+    }
+
+    fn plan(&self) -> &FlowPlan {
+        self.sim.scenario.flows.as_ref().expect("the scenario has flows")
+    }
+
+    /// The writers' writes that were acknowledged during the measurement.
+    fn acknowledged(&self) -> impl Iterator<Item = &LoadWrite> {
+        self.sim.load.history.writes.iter().filter(|write| match write.result {
+            Some((Outcome::Acknowledged, at)) => {
+                self.period.contains(&at) && !write.kind.is_from_bystander()
+            }
+            _ => false,
+        })
+    }
+
+    /// In bytes a second.
+    fn throughput(&self) -> u64 {
+        let size = |write: &LoadWrite| write.kind.padding_bytes() + WRITE_OVERHEAD_BYTES;
+        self.acknowledged().map(size).sum::<u64>() * SECOND / (self.period.end - self.period.start)
+    }
+
+    /// The plan in which each writer sends less than half as often as in this run.
+    fn light_plan(&self) -> FlowPlan {
+        let mut plan = FlowPlan { fixed_window: None, ..self.plan().clone() };
+        let writers = Vec::from_iter(writers_of_sources(&plan));
+        for (position, writer) in plan.writers.iter_mut().enumerate() {
+            let is_own = |write: &&LoadWrite| writers[write.client.0] == Some(position);
+            let count = self.acknowledged().filter(is_own).count() as u64;
+            let duration = self.period.end - self.period.start;
+            writer.interval = duration * 100 / (count * LIGHT_LOAD_PERCENT).max(1);
+        }
+        plan
+    }
+
+    /// The client library hides most rejections by retrying, so this asks the nodes.
+    fn check_no_rejections(&self) -> Result<(), CheckError> {
+        let drivers = self.sim.hosts.iter().filter_map(|host| host.driver());
+        let shed_count: u64 = drivers.map(|driver| driver.metrics().shed_writes).sum();
+        let writes = self.sim.load.history.writes.iter();
+        let failed = writes.filter(|write| write.outcome() != Some(Outcome::Acknowledged)).count();
+        ensure(shed_count == 0 && failed == 0, || {
+            format!("under a light load, {shed_count} writes are shed and {failed} fail")
+        })
+    }
+}
+
+impl Simulation {
+    fn set_conditions(&mut self, conditions: Conditions) {
+        self.log_event(None, || format!("the conditions are now: {conditions}"));
+        let Conditions { link_rate, disk_rate, round_trip, sync_time, slow_syncs, .. } = conditions;
+        let vary = |time: u128| (time as u64 * 9 / 10, time as u64 * 11 / 10);
+        self.network.borrow_mut().conditions = NetworkConditions {
+            delay_nanos: vary(round_trip.as_nanos() / 2),
+            window_bytes: 16 << 20,
+            ..NetworkConditions::BASELINE
+        };
+        self.limit_links(Some(SECOND / link_rate), round_trip.as_nanos() as u64);
+        for host in &self.hosts {
+            host.disk.limit_throughput(SECOND / disk_rate);
+            let slow_syncs = (slow_syncs.0, slow_syncs.1.as_micros() as u64);
+            host.disk.set_sync_times(vary(sync_time.as_micros()), slow_syncs);
+        }
+        self.scenario.flows.iter_mut().for_each(|plan| plan.conditions = conditions);
+    }
+
+    /// Keeps up the load for the scenario's duration, and checks the guarantees for the writes of
+    /// that time.
+    fn measure(&mut self, max_latency: u64, may_end_early: bool) -> Result<(), CheckError> {
+        let (term, first) = (self.highest_term(), self.load.history.writes.len());
+        let end = self.now + self.scenario.duration.as_nanos() as u64;
+        while self.now < end && self.violation.is_none() {
+            self.run_for(SECOND.min(end - self.now));
+            let writes = self.load.history.writes[first..].iter().copied();
+            if may_end_early {
+                let finished = Vec::from_iter(writes.filter(|write| write.result.is_some()));
+                check_bystanders(&finished, max_latency)?;
+            }
+        }
+        self.set_load_level(LoadLevel::Stopped);
+        self.run_until(MAX_WAIT, |sim| sim.load.history.is_idle());
+        let writes = &self.load.history.writes[first..];
+        ensure(self.highest_term() == term, || "there was an election".to_owned())?;
+        check_bystanders(writes, max_latency)?;
+        check_sessions(writes)?;
+        check_unknown_outcomes(writes)
+    }
+}
