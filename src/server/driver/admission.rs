@@ -78,11 +78,20 @@ impl Driver {
     /// Whether the client's next write in this lane needn't wait.
     #[inline]
     pub(super) fn is_turn_of(&self, client: ClientId, lane: Lane) -> bool {
-        self.flow.may_bypass_queue(client, lane) && self.open_lanes().contains(&lane)
+        self.flow.may_bypass_queue(client, lane)
+            && self.open_lanes(self.flow.room()).contains(&lane)
     }
 
-    /// The lanes that take a write now.
-    fn open_lanes(&self) -> &'static [Lane] {
+    /// The waiting write whose turn it is, if there is room for it.
+    fn next_admissible(&self) -> Option<(Lane, &WaitingWrite)> {
+        self.flow.next_waiting(self.open_lanes(self.flow.room())).or_else(|| {
+            let lanes = self.open_lanes(self.flow.headroom());
+            lanes.iter().find_map(|lane| self.flow.next_if_small(*lane))
+        })
+    }
+
+    /// The lanes that take a write now, if the window has this much room.
+    fn open_lanes(&self, room: Load) -> &'static [Lane] {
         let will_reject = self.consensus.is_stopping()
             || self
                 .consensus
@@ -90,11 +99,15 @@ impl Driver {
                 .proposal_error(0)
                 .is_some_and(|error| error != RaftError::Busy);
         // A write that will be rejected needs no room in the log, but may wait for the executor.
-        let room = if will_reject { ROOM_FOR_REJECTED_WRITES } else { self.flow.room() };
+        let room = if will_reject { ROOM_FOR_REJECTED_WRITES } else { room };
+        let room = room.saturating_sub(self.execution.queued_writes());
         // A running executor job may depend on the current end of the log.
         if self.execution.blocks_proposals() || !Load::default().is_below(room) {
             &[]
-        } else if self.execution.can_take_write(room) {
+        } else if self
+            .execution
+            .can_take_write(self.replica.applied_index(), self.flow.unapplied_bytes())
+        {
             &[Lane::Direct, Lane::Executor]
         } else {
             &[Lane::Direct]
@@ -118,7 +131,7 @@ impl Driver {
         while self.flow.waiting_write_count() > 0
             && single_count < MAX_SINGLE_WRITES
             && !self.is_changing_permissions()
-            && let Some((lane, next)) = self.flow.next_waiting(self.open_lanes())
+            && let Some((lane, next)) = self.next_admissible()
             && self.fits_log(&next.command)
         {
             let client = next.waiter.client;

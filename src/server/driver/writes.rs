@@ -161,6 +161,8 @@ impl Driver {
     }
 
     fn start_run(&mut self, rules: RunRules, max_size: Load) -> Option<RunAppender<'_>> {
+        let max_size =
+            max_size.min(self.flow.room().saturating_sub(self.execution.queued_writes()));
         let Driver { consensus, log, replica, access, flow, .. } = self;
         RunAppender::new(consensus, log, replica, access, flow, rules, max_size)
     }

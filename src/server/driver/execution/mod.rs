@@ -79,8 +79,8 @@ pub(crate) struct JobScheduler {
     earliest_deadline: Option<Time>,
     /// Used to alternate between read jobs and write jobs.
     last_job_was_read: bool,
-    /// The last entry of each job that isn't applied yet.
-    uncommitted_job_ends: VecDeque<Index>,
+    /// The last entry of each of the latest write jobs, newest first.
+    latest_job_ends: [Index; writes::MAX_UNCOMMITTED_JOBS],
     /// The replies for entries that aren't applied yet.
     replies: PendingReplies,
     /// The read responses that aren't fully encoded yet.

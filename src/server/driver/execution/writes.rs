@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raft_model::{Batch, IndexRange, LogId, Term};
+use raft_model::{Batch, Index, IndexRange, LogId, Term};
 
 use super::pending_replies::PendingReply;
 use super::{
@@ -29,9 +29,9 @@ const MAX_PENDING_REPLY_BYTES: usize = 16 << 20;
 const MAX_JOB_REQUESTS: usize = 64;
 
 /// Each job may have to reapply the uncommitted entries. So while this many jobs have uncommitted
-/// entries, the next job starts only if those entries total at most `MAX_REAPPLY_BYTES`.
-const MAX_UNCOMMITTED_JOBS: usize = 2;
-const MAX_REAPPLY_BYTES: usize = 16 << 10;
+/// entries, the next job takes writes only if those entries total at most `MAX_REAPPLY_BYTES`.
+pub(super) const MAX_UNCOMMITTED_JOBS: usize = 2;
+const MAX_REAPPLY_BYTES: u64 = 16 << 10;
 
 impl JobScheduler {
     /// Whether any write is being executed, or is about to be.
@@ -39,11 +39,19 @@ impl JobScheduler {
         self.blocks_proposals() || !self.writes.is_empty()
     }
 
-    /// Whether the next job can take another write, if its entries must fit into `room`.
-    pub(crate) fn can_take_write(&self, room: Load) -> bool {
+    /// Whether the next job can take another write, with `unapplied_bytes` in the log after the
+    /// entry `applied`. A write that had to wait for a commit here would keep others from its room.
+    pub(crate) fn can_take_write(&self, applied: Index, unapplied_bytes: u64) -> bool {
+        let has_few_jobs = self.latest_job_ends[MAX_UNCOMMITTED_JOBS - 1] <= applied;
+        (has_few_jobs || unapplied_bytes <= MAX_REAPPLY_BYTES)
+            && self.writes.len() < MAX_JOB_REQUESTS
+    }
+
+    /// The writes of the next job, which have been admitted but aren't in the log yet.
+    #[inline]
+    pub(crate) fn queued_writes(&self) -> Load {
         let bytes = self.writes.iter().map(|write| write.command.len() as u64).sum();
-        let queued = Load { bytes, entries: self.writes.len() as u64 };
-        self.writes.len() < MAX_JOB_REQUESTS && queued.is_below(room)
+        Load { bytes, entries: self.writes.len() as u64 }
     }
 
     /// Queues a write for the next job.
@@ -75,7 +83,7 @@ impl JobScheduler {
         if self.replies.frame_bytes() >= MAX_PENDING_REPLY_BYTES || budget.must_wait_for_commit {
             return false;
         }
-        let Some(unapplied) = self.unapplied_entries(consensus, log, replica) else {
+        let Some(unapplied) = unapplied_entries(consensus, log, replica) else {
             return false;
         };
         // A new leader first applies an entry of its own term, and with it all earlier ones.
@@ -126,31 +134,6 @@ impl JobScheduler {
             writes.extend(self.pop_write());
         }
         writes
-    }
-
-    /// The entries that aren't applied yet. `None` if the job should wait until there are fewer.
-    fn unapplied_entries(
-        &mut self,
-        consensus: &RaftHandle,
-        log: &Log,
-        replica: &Replica,
-    ) -> Option<Vec<Batch>> {
-        let range = IndexRange {
-            first: replica.common_state().applied().index.next(),
-            last: consensus.raft().last_log_id().index,
-        };
-        self.uncommitted_job_ends.retain(|end| *end >= range.first);
-        if range.first > range.last {
-            return Some(Vec::new());
-        }
-        // All of the entries must be in memory.
-        if !log.cache().contains(range.first) {
-            return None;
-        }
-        let batches: Vec<Batch> = log.cache().slices(range).collect();
-        let is_small = batches.iter().map(Batch::bytes_len).sum::<usize>() <= MAX_REAPPLY_BYTES;
-        let has_few_jobs = self.uncommitted_job_ends.len() < MAX_UNCOMMITTED_JOBS;
-        (is_small || has_few_jobs).then_some(batches)
     }
 
     /// Proposes a job's entries for as long as each directly follows the entry that it was executed
@@ -206,12 +189,23 @@ impl JobScheduler {
                 other => unreachable!("{other:?} isn't the result of a write"),
             }
         }
-        self.uncommitted_job_ends.push_back(consensus.raft().last_log_id().index);
+        self.latest_job_ends.rotate_right(1);
+        self.latest_job_ends[0] = consensus.raft().last_log_id().index;
         for write in writes.into_iter().rev() {
             self.track_request(&write.command, write.waiter.deadline);
             self.writes.push_front(write);
         }
     }
+}
+
+/// The entries that aren't applied yet. `None` unless all of them are in memory.
+fn unapplied_entries(consensus: &RaftHandle, log: &Log, replica: &Replica) -> Option<Vec<Batch>> {
+    let first = replica.applied_index().next();
+    let range = IndexRange { first, last: consensus.raft().last_log_id().index };
+    if range.first > range.last {
+        return Some(Vec::new());
+    }
+    log.cache().contains(first).then(|| log.cache().slices(range).collect())
 }
 
 /// The term in which this client's write can be executed.

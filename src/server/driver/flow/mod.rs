@@ -5,10 +5,12 @@
 //! where they can still be *shed*: rejected without effect. A write is shed if the queue is full, or
 //! if it could no longer be applied by its deadline.
 
+mod load;
 mod overload;
 mod queue;
 mod retries;
 mod runs;
+mod sizing;
 mod window;
 
 use std::collections::BTreeMap;
@@ -18,14 +20,15 @@ use raft_model::events::OverloadedResource;
 use raft_model::{BatchBuilder, EntryKind, Index, LogId, Time};
 use raft_state::machine::users::UserCommand;
 
+pub(crate) use self::load::Load;
 use self::overload::OverloadMonitor;
 use self::queue::FairQueue;
 pub(crate) use self::queue::{Lane, WaitingWrite};
 pub(crate) use self::retries::WriteId;
 use self::retries::{JoinedRetries, NumberedWrites};
 pub(crate) use self::runs::{RunAppender, RunRules};
-pub(crate) use self::window::Load;
-use self::window::{LogProgress, QUEUEING_DELAY, Window};
+use self::sizing::QUEUEING_DELAY;
+use self::window::{LogProgress, Window};
 use super::clients::{Clients, RequestError};
 use super::consensus::{ClientId, HealthProblem, Proposal, RaftHandle, Waiter, earliest};
 use super::replica::{LEADERSHIP_LOST, Replica, TIMED_OUT};
@@ -37,6 +40,9 @@ const EXPIRY_INTERVAL_PER_WRITE: Duration = Duration::from_nanos(400);
 
 /// How long after a write was shed the writes that follow it may still be on their way.
 const SHEDDING_PERIOD: Duration = Duration::from_secs(1);
+
+/// The largest write that may use the window's headroom.
+const MAX_HEADROOM_WRITE_BYTES: usize = 1024;
 
 /// So many rejections in one such period have the full text.
 const EXPLAINED_REJECTIONS: usize = 16;
@@ -123,6 +129,14 @@ impl FlowControl {
     #[inline]
     pub(crate) fn room(&self) -> Load {
         self.window.room()
+    }
+
+    pub(crate) fn headroom(&self) -> Load {
+        self.window.headroom()
+    }
+
+    pub(crate) const fn unapplied_bytes(&self) -> u64 {
+        self.window.in_flight().bytes
     }
 
     pub(crate) fn usual_latency(&self) -> Duration {
@@ -271,6 +285,15 @@ impl FlowControl {
     /// The write whose turn it is in these lanes.
     pub(crate) fn next_waiting(&self, lanes: &[Lane]) -> Option<(Lane, &WaitingWrite)> {
         self.queue.peek(lanes)
+    }
+
+    /// The write whose turn it is in this lane, if it may use the headroom: it is small, and the only
+    /// one that its client has waiting.
+    pub(crate) fn next_if_small(&self, lane: Lane) -> Option<(Lane, &WaitingWrite)> {
+        self.queue.peek(&[lane]).filter(|(_, write)| {
+            write.command.len() <= MAX_HEADROOM_WRITE_BYTES
+                && self.queue.flow_len(write.waiter.client, lane) == 1
+        })
     }
 
     /// Takes a client's first write in a lane.

@@ -7,7 +7,8 @@ use raft_model::Time;
 use raft_model::events::{HealthCode, OverloadedResource};
 use raft_wire::MAX_BULK_FRAME_BYTES;
 
-use super::window::{LatencySample, QUEUEING_DELAY, StageTimes};
+use super::sizing::QUEUEING_DELAY;
+use super::window::{LatencySample, StageTimes};
 use crate::driver::consensus::{HealthProblem, NodeEvent, Overload, RaftHandle};
 
 /// An overload begins once writes have been slow for this long. Time without slow writes counts

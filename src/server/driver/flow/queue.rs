@@ -137,6 +137,10 @@ impl FairQueue {
         self.flows.len()
     }
 
+    pub(super) fn flow_len(&self, client: ClientId, lane: Lane) -> usize {
+        self.flows.get(&(client, lane)).map_or(0, |flow| flow.writes.len())
+    }
+
     /// Whether the client's next requests should stay in its socket.
     pub(super) fn is_paused(&self, client: ClientId, lane: Lane) -> bool {
         self.has_writes(lane)

@@ -87,7 +87,7 @@ pub(crate) struct RunAppender<'a> {
 }
 
 impl<'a> RunAppender<'a> {
-    /// Starts a run within `max_size` and the window. `None` if the core takes none now.
+    /// Starts a run within `max_size`. `None` if the core takes none now.
     pub(crate) fn new(
         consensus: &'a mut RaftHandle,
         log: &'a mut Log,
@@ -97,8 +97,7 @@ impl<'a> RunAppender<'a> {
         rules: RunRules,
         max_size: Load,
     ) -> Option<RunAppender<'a>> {
-        let (size, max_size) = (Load::default(), max_size.combine(flow.room(), u64::min));
-        let core = consensus.command_appender()?;
+        let (core, size) = (consensus.command_appender()?, Load::default());
         Some(RunAppender { core, log, replica, access, flow, rules, size, max_size })
     }
 

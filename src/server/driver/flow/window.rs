@@ -1,70 +1,34 @@
-//! The *window*: how much of the clients' writes may be in the log without being applied.
+//! The *window*: how much of the clients' writes may be in the log without being applied. It
+//! follows those writes through the log, and tells the [`Sizer`] what it sees.
 //!
-//! The window holds what the cluster completes within a *target latency*, whichever resource is
-//! slowest. It learns that from the writes themselves: if a load took twice the target latency to
-//! drain, half of it is right. Bytes stand for the link and the disk, and entries for the state
-//! machine.
+//! Under sustained load the log is never empty. So now and then a *probe* lets it drain, to measure
+//! the base latency.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use raft_model::{Index, Time};
 
-/// How long a write may wait in the log behind other writes.
-pub(super) const QUEUEING_DELAY: Duration = Duration::from_millis(100);
-
-const INITIAL_BYTES: u64 = 64 << 10;
-const MIN_BYTES: u64 = 16 << 10;
-
-/// The store applies this many entries within a millisecond or so. The cost of a custom state
-/// machine's entries is unknown, but one should be replicated while another is applied.
-const MIN_STORE_ENTRIES: u64 = 1024;
-const MIN_CUSTOM_MACHINE_ENTRIES: u64 = 2;
+use super::Load;
+use super::sizing::{Delivery, LONG_PERIOD, MAX_TARGET_FOR_BASE, Sizer};
 
 /// A group ends at this fraction of the window, so that the window opens gradually.
 const GROUPS_PER_WINDOW: u64 = 8;
 
-/// The latency of a lone write is measured again after this many target latencies. The measurement
-/// leaves the log idle for less than one.
+/// Small writes may exceed the window by this fraction of it.
+const HEADROOM_DIVISOR: u64 = 4;
+
+/// A probe narrows the window to this fraction.
+const PROBE_DIVISOR: u64 = 32;
+
+/// Probes are this many target latencies apart. Each leaves the log idle for less than one.
 const PROBE_PERIOD: u32 = 20;
 
-/// The window keeps a size that it hasn't needed for one to two of these periods. After that, the
-/// link may be slower, or the commands costlier.
-const MEMORY_PERIOD: Duration = Duration::from_secs(5);
+/// The log takes nothing while its oldest write is this much later than the target.
+const STALL_TIME: Duration = Duration::from_millis(600);
 
 /// A write of up to this size takes no time to transmit or store.
 const SMALL_WRITE_BYTES: u64 = 4 << 10;
-
-/// An amount of writes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Load {
-    pub(crate) bytes: u64,
-    pub(crate) entries: u64,
-}
-
-impl Load {
-    pub(crate) const fn add_entry(&mut self, bytes: u64) {
-        self.bytes += bytes;
-        self.entries += 1;
-    }
-
-    /// Whether another write may follow this load. The last write may exceed `limit`, so that
-    /// one of any size is admitted.
-    pub(crate) const fn is_below(self, limit: Load) -> bool {
-        self.bytes < limit.bytes && self.entries < limit.entries
-    }
-
-    fn map(self, change: impl Fn(u64) -> u64) -> Load {
-        Load { bytes: change(self.bytes), entries: change(self.entries) }
-    }
-
-    pub(super) fn combine(self, other: Load, operation: fn(u64, u64) -> u64) -> Load {
-        Load {
-            bytes: operation(self.bytes, other.bytes),
-            entries: operation(self.entries, other.entries),
-        }
-    }
-}
 
 /// How far the leader's log has come.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -81,9 +45,12 @@ struct WriteGroup {
     size: Load,
     /// The unapplied load up to the group's last write, when that was appended.
     backlog: Load,
-    /// Whether the group is one write that has had the log to itself. Even a later write delays it, if
-    /// they share a sync.
-    is_lone: bool,
+    /// The window's `applied_total` when the group was appended.
+    applied_before: Load,
+    /// The `applied_before` of the oldest group in the backlog, and when that was appended.
+    backlog_start: (Load, Time),
+    /// Whether the group found the log drained by a probe.
+    ends_probe: bool,
     /// When the oldest write arrived.
     received_at: Time,
     stages: StageTimes,
@@ -106,56 +73,43 @@ pub(super) struct LatencySample {
     pub(super) stages: StageTimes,
     /// The mean size of a write in the largest group.
     pub(super) write_bytes: u64,
+    /// Whether the latency is the least that any write could have had.
     pub(super) is_lone_small_write: bool,
-}
-
-impl WriteGroup {
-    /// Whether the group's latency is the least that any write could have had.
-    const fn is_lone_small_write(&self) -> bool {
-        self.is_lone && self.size.bytes <= SMALL_WRITE_BYTES
-    }
 }
 
 #[derive(Debug)]
 pub(super) struct Window {
+    sizer: Sizer,
+    /// When the sizer's current period began.
+    period_start: Time,
+    /// Replaces the sizer's limit, for the simulator's comparisons.
     pub(super) fixed_limit: Option<Load>,
-    limit: Load,
-    /// The highest limit that a backlog has justified in this `MEMORY_PERIOD`, and its start.
-    recent_limit: (Load, Time),
-    min_limit: Load,
     in_flight: Load,
+    applied_total: Load,
     groups: VecDeque<WriteGroup>,
     progress: LogProgress,
-    /// The latency of a write that has the log to itself.
-    lone_latency: Duration,
-    /// The same for a small write: what a round trip and a sync take, whatever their size.
-    fixed_latency: Duration,
-    /// When `lone_latency` was last measured.
-    lone_at: Option<Time>,
-    /// Whether the log must drain, and then take one write, to measure `lone_latency`. Under
-    /// sustained load, no write would be alone otherwise.
-    is_probing: bool,
-    /// Whether the oldest write is so late that the log should take no more.
+    /// During a probe, the last entry before it.
+    probe: Option<Index>,
+    next_probe_at: Time,
+    /// When the latest applied group had become durable.
+    last_durable_at: Option<Time>,
     is_stalled: bool,
     latest_latency: Duration,
 }
 
 impl Window {
     pub(super) fn new(has_custom_machine: bool) -> Window {
-        let entries =
-            if has_custom_machine { MIN_CUSTOM_MACHINE_ENTRIES } else { MIN_STORE_ENTRIES };
         Window {
+            sizer: Sizer::new(has_custom_machine),
+            period_start: Time::ZERO,
             fixed_limit: None,
-            limit: Load { bytes: INITIAL_BYTES, entries },
-            recent_limit: Default::default(),
-            min_limit: Load { bytes: MIN_BYTES, entries },
             in_flight: Load::default(),
+            applied_total: Load::default(),
             groups: VecDeque::new(),
             progress: LogProgress::default(),
-            lone_latency: Duration::ZERO,
-            fixed_latency: Duration::ZERO,
-            lone_at: None,
-            is_probing: false,
+            probe: None,
+            next_probe_at: Time::ZERO,
+            last_durable_at: None,
             is_stalled: false,
             latest_latency: Duration::ZERO,
         }
@@ -166,49 +120,56 @@ impl Window {
         self.groups.clear();
         self.latest_latency = Duration::ZERO;
         self.in_flight = Load::default();
-        (self.is_probing, self.is_stalled) = (false, false);
+        (self.probe, self.is_stalled) = (None, false);
     }
 
-    /// Skips the pending measurement, which would only delay the next burst.
+    /// Skips the pending probe, which would only delay the next burst.
     pub(super) const fn on_nothing_waiting(&mut self) {
-        self.is_probing = false;
+        self.probe = None;
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.groups.is_empty()
     }
 
+    pub(super) const fn in_flight(&self) -> Load {
+        self.in_flight
+    }
+
+    fn limit(&self) -> Load {
+        self.fixed_limit.unwrap_or(self.sizer.limit)
+    }
+
     /// The part of the window for each of `client_count` clients.
     pub(super) fn share(&self, client_count: usize) -> Load {
-        self.fixed_limit.unwrap_or(self.limit).map(|amount| amount / client_count as u64)
+        self.limit().part(client_count as u64)
     }
 
     /// The part of the window that is unused.
     #[inline]
     pub(super) fn room(&self) -> Load {
-        let limit = if self.is_probing || self.is_stalled {
-            Load { bytes: 1, entries: 1 }
-        } else {
-            self.limit
-        };
-        self.fixed_limit.unwrap_or(limit).combine(self.in_flight, u64::saturating_sub)
+        let limit = self.limit();
+        self.room_within(if self.probe.is_some() { limit.part(PROBE_DIVISOR) } else { limit })
     }
 
-    /// A write that arrives during a sync waits for two, so the fixed latency counts twice. With a
-    /// lower target, a slow disk would idle.
-    fn target_latency(&self) -> Duration {
-        QUEUEING_DELAY + self.lone_latency + self.fixed_latency
+    /// The room for small writes. Without it they would wait twice: until a sync opens the window,
+    /// and for their own.
+    pub(super) fn headroom(&self) -> Load {
+        self.room_within(self.limit().saturating_add(self.limit().part(HEADROOM_DIVISOR)))
     }
 
-    /// How long the latest writes took, unless that was a stall.
+    fn room_within(&self, limit: Load) -> Load {
+        if self.is_stalled { Load::default() } else { limit.saturating_sub(self.in_flight) }
+    }
+
     pub(super) fn usual_latency(&self) -> Duration {
-        self.latest_latency.min(self.target_latency())
+        self.sizer.usual_latency()
     }
 
     /// How long a write that is appended now will probably take.
     pub(super) fn expected_latency(&self, now: Time) -> Duration {
         let Some(oldest) = self.groups.front() else { return Duration::ZERO };
-        self.latest_latency.max(now.since(oldest.stages.appended_at)).min(self.target_latency())
+        self.latest_latency.max(now.since(oldest.stages.appended_at)).min(self.sizer.target)
     }
 
     /// Records that writes were appended, up to `last_index`.
@@ -219,31 +180,33 @@ impl Window {
         size: Load,
         received_at: Time,
     ) {
-        self.in_flight = self.in_flight.combine(size, u64::saturating_add);
-        let backlog = self.in_flight;
-        let max_size = self.limit.map(|amount| amount / GROUPS_PER_WINDOW);
-        if let Some(previous) = self.groups.back_mut() {
-            previous.is_lone = false;
+        // Small writes may keep the log from draining any further.
+        let ends_probe = self.probe.is_some_and(|last| {
+            last <= self.progress.applied || Load::default().is_below(self.room())
+        });
+        self.in_flight = self.in_flight.saturating_add(size);
+        let (backlog, max_size) = (self.in_flight, self.limit().part(GROUPS_PER_WINDOW));
+        if let Some(group) = self.groups.back_mut()
+            && group.stages.appended_at == now
+            && group.stages.committed_at.or(group.stages.durable_at).is_none()
+            && group.size.is_below(max_size)
+        {
+            group.size = group.size.saturating_add(size);
+            group.received_at = group.received_at.min(received_at);
+            (group.last_index, group.backlog) = (last_index, backlog);
+            return;
         }
-        match self.groups.back_mut() {
-            Some(group)
-                if group.stages.appended_at == now
-                    && group.stages.committed_at.or(group.stages.durable_at).is_none()
-                    && group.size.is_below(max_size) =>
-            {
-                group.size = group.size.combine(size, u64::saturating_add);
-                group.received_at = group.received_at.min(received_at);
-                (group.last_index, group.backlog) = (last_index, backlog);
-            }
-            _ => self.groups.push_back(WriteGroup {
-                last_index,
-                size,
-                backlog,
-                is_lone: backlog.entries == 1,
-                received_at,
-                stages: StageTimes { appended_at: now, durable_at: None, committed_at: None },
-            }),
-        }
+        let oldest = self.groups.front().map(|it| (it.applied_before, it.stages.appended_at));
+        self.groups.push_back(WriteGroup {
+            last_index,
+            size,
+            backlog,
+            applied_before: self.applied_total,
+            backlog_start: oldest.unwrap_or((self.applied_total, now)),
+            ends_probe,
+            received_at,
+            stages: StageTimes { appended_at: now, durable_at: None, committed_at: None },
+        });
     }
 
     /// Opens and resizes the window. Returns `None` unless writes were applied.
@@ -257,31 +220,13 @@ impl Window {
             .for_each(|group| group.stages.durable_at = Some(now));
         self.groups_between(previous.committed, progress.committed)
             .for_each(|group| group.stages.committed_at = Some(now));
-        let was_full = !Load::default().is_below(self.room());
-        let (mut newest, mut largest, mut received_at) = (None, Load::default(), now);
-        while let Some(group) =
-            self.groups.front().copied().filter(|group| group.last_index <= progress.applied)
-        {
-            self.groups.pop_front();
-            self.in_flight = self.in_flight.combine(group.size, u64::saturating_sub);
-            self.record_latency(now, &group);
-            received_at = received_at.min(group.received_at);
-            largest = std::cmp::max_by_key(group.size, largest, |size| size.bytes);
-            newest = Some(group);
+        if self.sizer.end_period_after(now.since(self.period_start)) {
+            self.period_start = now;
         }
-        self.forget_unused_size(now);
+        let sample = self.take_applied_groups(now);
         let age = self.groups.front().map(|oldest| now.since(oldest.stages.appended_at));
-        self.is_stalled = age.is_some_and(|age| age > 2 * self.target_latency());
-        let newest = newest?;
-        self.resize(newest.backlog);
-        let probe_period = self.target_latency() * PROBE_PERIOD;
-        self.is_probing |= was_full && self.lone_at.is_none_or(|at| now.since(at) > probe_period);
-        Some(LatencySample {
-            received_at,
-            stages: newest.stages,
-            write_bytes: largest.bytes / largest.entries,
-            is_lone_small_write: newest.is_lone_small_write(),
-        })
+        self.is_stalled = age.is_some_and(|age| age > self.sizer.target + STALL_TIME);
+        sample
     }
 
     fn groups_between(
@@ -293,40 +238,50 @@ impl Window {
         self.groups.range_mut(start..).take_while(move |group| group.last_index <= last)
     }
 
-    fn record_latency(&mut self, now: Time, group: &WriteGroup) {
-        self.latest_latency = now.since(group.stages.appended_at);
-        if group.is_lone {
-            (self.lone_latency, self.lone_at) = (self.latest_latency, Some(now));
-            self.is_probing = false;
+    fn take_applied_groups(&mut self, now: Time) -> Option<LatencySample> {
+        let (final_backlog, applied) = (self.in_flight, self.progress.applied);
+        let was_full = !Load::default().is_below(self.room());
+        let (mut newest, mut largest, mut received_at) = (None, Load::default(), now);
+        while let Some(&group) = self.groups.front().filter(|group| group.last_index <= applied) {
+            self.groups.pop_front();
+            self.in_flight = self.in_flight.saturating_sub(group.size);
+            self.applied_total = self.applied_total.saturating_add(group.size);
+            if group.ends_probe && self.probe.take().is_some() {
+                self.finish_probe(now, group.stages);
+            }
+            self.last_durable_at = group.stages.durable_at;
+            received_at = received_at.min(group.received_at);
+            largest = std::cmp::max_by_key(group.size, largest, |size| size.bytes);
+            newest = Some(group);
         }
-        if group.is_lone_small_write() {
-            self.fixed_latency = self.latest_latency;
+        let WriteGroup { backlog, backlog_start: (applied_before, since), stages, .. } = newest?;
+        let latency = now.since(stages.appended_at);
+        let progress = (self.applied_total.saturating_sub(applied_before), now.since(since));
+        self.sizer.on_delivery(&Delivery { latency, backlog, final_backlog, progress });
+        self.latest_latency = latency;
+        if was_full && now >= self.next_probe_at && self.fixed_limit.is_none() {
+            self.probe.get_or_insert(self.groups.back().map_or(applied, |group| group.last_index));
         }
-        // A lone write may have met one slow sync, which any faster write reveals.
-        self.lone_latency = self.lone_latency.min(self.latest_latency);
-        self.fixed_latency = self.fixed_latency.min(self.latest_latency);
+        let all = backlog.max(final_backlog);
+        Some(LatencySample {
+            received_at,
+            stages,
+            write_bytes: largest.bytes / largest.entries,
+            is_lone_small_write: all.entries == 1 && all.bytes <= SMALL_WRITE_BYTES,
+        })
     }
 
-    /// Adapts the limit, now that `backlog` has drained within the latest latency.
-    fn resize(&mut self, backlog: Load) {
-        let target = self.target_latency();
-        // At most twice the backlog, because a short burst may pass a link faster than a long one.
-        let latency = self.latest_latency.max(target / 2);
-        let fitting = backlog
-            .map(|amount| (u128::from(amount) * target.as_nanos() / latency.as_nanos()) as u64);
-        // A backlog that drained in time says nothing against a larger window.
-        let floor = if latency <= target { self.limit } else { self.min_limit };
-        self.limit = fitting.combine(floor, u64::max);
-        self.recent_limit.0 = self.recent_limit.0.combine(fitting, u64::max);
-    }
-
-    fn forget_unused_size(&mut self, now: Time) {
-        let (recent_limit, since) = self.recent_limit;
-        if now.since(since) >= MEMORY_PERIOD {
-            let initial = Load { bytes: INITIAL_BYTES, ..self.min_limit };
-            self.limit = self.limit.combine(recent_limit.combine(initial, u64::max), u64::min);
-            self.recent_limit = (Load::default(), now);
-        }
+    fn finish_probe(&mut self, now: Time, stages: StageTimes) {
+        // The wait for the sync of an earlier small write doesn't count.
+        let earlier_sync_end = self.last_durable_at.filter(|at| Some(*at) != stages.durable_at);
+        let started_at = stages.appended_at.max(earlier_sync_end.unwrap_or(Time::ZERO));
+        let needs_confirmation = self.sizer.on_base_latency(now.since(started_at));
+        self.next_probe_at = match self.sizer.target {
+            _ if needs_confirmation => now,
+            // Such a target must not long outlive its cause.
+            target if target > MAX_TARGET_FOR_BASE => now + LONG_PERIOD,
+            target => now + target * PROBE_PERIOD,
+        };
     }
 }
 
@@ -403,13 +358,15 @@ mod tests {
     }
 
     #[test]
-    fn burst_that_shares_one_slow_sync_shrinks_the_window() {
-        let mut window = Window::new(false);
-        let size = Load { bytes: INITIAL_BYTES / 4, entries: 1 };
-        (1..=4).for_each(|index| window.on_appended(Time::ZERO, Index(index), size, Time::ZERO));
-        let progress = LogProgress { durable: Index(4), committed: Index(4), applied: Index(4) };
-        window.on_progress(Time::ZERO + 2 * QUEUEING_DELAY, progress);
-        assert_eq!(window.limit.bytes, INITIAL_BYTES / 2);
+    fn one_slow_sync_does_not_shrink_the_window() {
+        let mut link = Link::new(10_000, 1);
+        link.run_ms(3000);
+        let before = link.window.limit().bytes;
+        link.idle_at = link.idle_at + Duration::from_millis(300);
+        for _ in 0..1000 {
+            link.run_ms(1);
+            assert!(link.window.limit().bytes >= before * 9 / 10, "{:?}", link.window.limit());
+        }
     }
 
     #[test]
@@ -419,11 +376,11 @@ mod tests {
         let applied = Index(link.applied_at.len() as u64);
         let progress = LogProgress { durable: applied, committed: applied, applied };
         link.window.on_progress(link.idle_at, progress);
-        assert!(link.window.limit.bytes > 10 * INITIAL_BYTES);
+        assert!(link.window.limit().bytes > 1 << 20);
         for periods in 1..=2 {
-            link.window.on_progress(link.idle_at + MEMORY_PERIOD * periods, progress);
+            link.window.on_progress(link.idle_at + LONG_PERIOD * periods, progress);
         }
-        assert_eq!(link.window.limit, Window::new(false).limit);
+        assert_eq!(link.window.limit(), Window::new(false).limit());
     }
 
     #[test]

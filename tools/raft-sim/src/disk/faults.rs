@@ -6,8 +6,7 @@
 pub(crate) struct DiskFaults {
     /// The minimum and maximum duration of a sync.
     pub(crate) sync_latency_us: (u64, u64),
-    /// How many of every ten syncs are slow, in random order, and their duration.
-    pub(crate) slow_syncs: (u64, u64),
+    pub(crate) first_sync: Option<FirstSync>,
     /// The time that the device takes for each written byte. Zero means no limit.
     pub(crate) write_nanos_per_byte: u64,
     /// The rate of operations that stall, for between 100 ms and [`DiskFaults::max_stall_us`].
@@ -44,11 +43,21 @@ pub(crate) struct DiskFaults {
     pub(crate) supports_direct_reads: bool,
 }
 
+/// The duration of the first sync in each sequence of operations. The others keep theirs, since a
+/// new segment takes several syncs, and would delay the writes whatever the flow control does.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct FirstSync {
+    pub(crate) latency_us: (u64, u64),
+    /// How many of every ten take `slow_us` instead, in random order.
+    pub(crate) slow_per_ten: u64,
+    pub(crate) slow_us: u64,
+}
+
 impl Default for DiskFaults {
     fn default() -> DiskFaults {
         DiskFaults {
             sync_latency_us: (60, 400),
-            slow_syncs: (0, 0),
+            first_sync: None,
             write_nanos_per_byte: 0,
             stall_ppm: 0,
             max_stall_us: 60_000_000,

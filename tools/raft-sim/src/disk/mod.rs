@@ -32,7 +32,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-pub(crate) use self::faults::DiskFaults;
+pub(crate) use self::faults::{DiskFaults, FirstSync};
 pub(crate) use self::markers::{DiskMarker, DiskMarkerCounts};
 use self::state::DiskState;
 use crate::Random;
@@ -71,10 +71,8 @@ impl SimulatedDisk {
         self.lock_state().faults.write_nanos_per_byte = nanos_per_byte;
     }
 
-    /// Sets [`DiskFaults::sync_latency_us`] and [`DiskFaults::slow_syncs`].
-    pub(crate) fn set_sync_times(&self, latency_us: (u64, u64), slow_syncs: (u64, u64)) {
-        let faults = &mut self.lock_state().faults;
-        (faults.sync_latency_us, faults.slow_syncs) = (latency_us, slow_syncs);
+    pub(crate) fn set_first_sync(&self, first_sync: FirstSync) {
+        self.lock_state().faults.first_sync = Some(first_sync);
     }
 
     /// Starts a sequence of operations at `now`. No subsequent crash may have an earlier time.
@@ -82,7 +80,7 @@ impl SimulatedDisk {
         let mut state = self.lock_state();
         state.prune_undo_log(now / NANOS_PER_MICRO);
         state.now = now / NANOS_PER_MICRO;
-        state.has_performed_io = false;
+        (state.has_performed_io, state.has_synced) = (false, false);
     }
 
     /// Returns the time at which the operations since the last [`SimulatedDisk::start_work`]

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use raft_model::SplitMix64;
 
 use super::directory::{DirChange, DirState, apply_change, linked_files};
-use super::faults::DiskFaults;
+use super::faults::{DiskFaults, FirstSync};
 use super::file::{FileState, PAGE_SIZE};
 use super::markers::{DiskMarker, DiskMarkerCounts};
 use super::undo_log::{UndoAction, UndoEntry};
@@ -55,6 +55,7 @@ pub(super) struct DiskState {
     pub(super) now: u64,
     /// Whether the current sequence includes any operation.
     pub(super) has_performed_io: bool,
+    pub(super) has_synced: bool,
     pub(super) stalled_until: u64,
     /// The time until which earlier writes use the device's throughput.
     pub(super) writing_until: u64,
@@ -96,6 +97,7 @@ impl DiskState {
             last_lock_id: 0,
             now: 0,
             has_performed_io: false,
+            has_synced: false,
             stalled_until: 0,
             writing_until: 0,
             remaining_syncs: (0, 0),
@@ -196,15 +198,20 @@ impl DiskState {
     }
 
     fn next_sync_latency_us(&mut self) -> (u64, u64) {
-        let (slow_per_ten, slow_us) = self.faults.slow_syncs;
+        let is_first = !std::mem::replace(&mut self.has_synced, true);
+        let Some(FirstSync { latency_us, slow_per_ten, slow_us }) =
+            self.faults.first_sync.filter(|_| is_first)
+        else {
+            return self.faults.sync_latency_us;
+        };
         let (count, slow_count) = &mut self.remaining_syncs;
         if *count == 0 {
             (*count, *slow_count) = (10, slow_per_ten);
         }
-        let is_slow = slow_per_ten > 0 && self.rng.below(*count) < *slow_count;
+        let is_slow = self.rng.below(*count) < *slow_count;
         *count -= 1;
         *slow_count -= u64::from(is_slow);
-        if is_slow { (slow_us, slow_us) } else { self.faults.sync_latency_us }
+        if is_slow { (slow_us, slow_us) } else { latency_us }
     }
 
     /// Advances the time until the device has taken `bytes`, after the earlier writes to any file.

@@ -37,8 +37,9 @@ const RESPONSE_TIMEOUT_NANOS: u64 = 2_000_000_000;
 /// Whether this simulation has users. It has none if committed data may be lost, since permissions
 /// could be lost too.
 pub(super) fn has_users(scenario: &Scenario) -> bool {
-    let is_allowed =
-        scenario.limits_data_loss && scenario.runs_store() && !scenario.has_fault(Fault::Guards);
+    // These check times, and the constant changes of permissions would hold up all writes.
+    let checks_times = scenario.has_fault(Fault::Guards) || scenario.has_fault(Fault::Flows);
+    let is_allowed = scenario.limits_data_loss && scenario.runs_store() && !checks_times;
     is_allowed && Random::stream(scenario.seed, "users").permille(250)
 }
 

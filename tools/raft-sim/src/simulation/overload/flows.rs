@@ -16,6 +16,7 @@ use super::promises::{
     ensure,
 };
 use super::{GateLoad, LoadLevel, LoadSource, MILLISECOND, SECOND, native};
+use crate::disk::FirstSync;
 use crate::simulation::invariants::CheckError;
 use crate::simulation::network::NetworkConditions;
 use crate::simulation::report::recorder;
@@ -29,7 +30,7 @@ const LIGHT_LOAD_PERCENT: u64 = 45;
 const WINDOW_MILLIS: [u64; 7] = [1000, 700, 500, 350, 200, 100, 40];
 
 /// A window that only just keeps the guarantee may have been lucky with the order of slow syncs.
-const ORACLE_LATENCY: u64 = MAX_BYSTANDER_LATENCY * 4 / 5;
+const ORACLE_LATENCY: u64 = MAX_BYSTANDER_LATENCY * 7 / 10;
 
 /// How long the load lasts under the earlier conditions, and then until the measurement.
 const EARLIER_TIME: u64 = 4 * SECOND;
@@ -41,8 +42,8 @@ const FILL_TIME: u64 = 2 * SECOND;
 /// The clients' default.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a write adds to the throughput besides its value, as in the leader's fair queue.
-const WRITE_OVERHEAD_BYTES: u64 = 256;
+/// About what an entry has besides its value.
+const ENTRY_OVERHEAD_BYTES: u64 = 64;
 
 /// The writer of each source, by its position in the plan. `None` for a bystander.
 fn writers_of_sources(plan: &FlowPlan) -> impl Iterator<Item = Option<usize>> {
@@ -144,6 +145,7 @@ impl Trial {
         if plan.earlier.is_some() {
             sim.run_for(EARLIER_TIME);
             sim.set_conditions(conditions);
+            sim.wait_until_log_is_applied();
         }
         sim.run_for(if is_fixed { FILL_TIME } else { ADAPTATION_TIME });
         let max_latency = if is_fixed { ORACLE_LATENCY } else { MAX_BYSTANDER_LATENCY };
@@ -166,10 +168,15 @@ impl Trial {
         })
     }
 
-    /// In bytes a second.
+    /// In bytes a second. If the state machine is busier than the link and the disk, an entry counts
+    /// as the bytes that they could take in its time.
     fn throughput(&self) -> u64 {
-        let size = |write: &LoadWrite| write.kind.padding_bytes() + WRITE_OVERHEAD_BYTES;
-        self.acknowledged().map(size).sum::<u64>() * SECOND / (self.period.end - self.period.start)
+        let size = |write: &LoadWrite| write.kind.padding_bytes() + ENTRY_OVERHEAD_BYTES;
+        let conditions = self.plan().conditions;
+        let entry_nanos = conditions.entry_time.unwrap_or_default().as_nanos() as u64;
+        let of_entries = self.acknowledged().count() as u64 * entry_nanos * conditions.capacity();
+        let of_bytes = self.acknowledged().map(size).sum::<u64>() * SECOND;
+        of_bytes.max(of_entries) / (self.period.end - self.period.start)
     }
 
     /// The plan in which each writer sends less than half as often as in this run.
@@ -189,11 +196,10 @@ impl Trial {
     fn check_no_rejections(&self) -> Result<(), CheckError> {
         let drivers = self.sim.hosts.iter().filter_map(|host| host.driver());
         let shed_count: u64 = drivers.map(|driver| driver.metrics().shed_writes).sum();
-        let writes = self.sim.load.history.writes.iter();
-        let failed = writes.filter(|write| write.outcome() != Some(Outcome::Acknowledged)).count();
-        ensure(shed_count == 0 && failed == 0, || {
-            format!("under a light load, {shed_count} writes are shed and {failed} fail")
-        })
+        ensure(shed_count == 0, || format!("under a light load, {shed_count} writes are shed"))?;
+        let mut writes = self.sim.load.history.writes.iter();
+        let failed = writes.find(|write| write.outcome() != Some(Outcome::Acknowledged));
+        failed.map_or(Ok(()), |write| Err(format!("under a light load, {write:?} fails")))
     }
 }
 
@@ -210,10 +216,21 @@ impl Simulation {
         self.limit_links(Some(SECOND / link_rate), round_trip.as_nanos() as u64);
         for host in &self.hosts {
             host.disk.limit_throughput(SECOND / disk_rate);
-            let slow_syncs = (slow_syncs.0, slow_syncs.1.as_micros() as u64);
-            host.disk.set_sync_times(vary(sync_time.as_micros()), slow_syncs);
+            host.disk.set_first_sync(FirstSync {
+                latency_us: vary(sync_time.as_micros()),
+                slow_per_ten: slow_syncs.0,
+                slow_us: slow_syncs.1.as_micros() as u64,
+            });
         }
         self.scenario.flows.iter_mut().for_each(|plan| plan.conditions = conditions);
+    }
+
+    /// No window can withdraw the entries that it admitted before the conditions changed.
+    fn wait_until_log_is_applied(&mut self) {
+        let last = self.leader_raft().map(|raft| raft.last_log_id().index);
+        self.run_until(MAX_WAIT, |sim| {
+            sim.observed.iter().any(|it| Some(it.applied.index) >= last)
+        });
     }
 
     /// Keeps up the load for the scenario's duration, and checks the guarantees for the writes of
@@ -223,8 +240,8 @@ impl Simulation {
         let end = self.now + self.scenario.duration.as_nanos() as u64;
         while self.now < end && self.violation.is_none() {
             self.run_for(SECOND.min(end - self.now));
-            let writes = self.load.history.writes[first..].iter().copied();
             if may_end_early {
+                let writes = self.load.history.writes[first..].iter().copied();
                 let finished = Vec::from_iter(writes.filter(|write| write.result.is_some()));
                 check_bystanders(&finished, max_latency)?;
             }

@@ -1,0 +1,183 @@
+//! Sizes the window: it holds what the cluster applies within a *target latency* at its best recent
+//! rate. So a slow sync can't shrink it.
+//!
+//! The target is short, unless a short one would cost throughput. That is so if the *base latency*,
+//! which a write has in a nearly empty log, is long, or if there is *jitter*: latency that the
+//! backlog doesn't explain. The simulator's fault `flows` checks the constants.
+
+use std::time::Duration;
+
+use raft_wire::MAX_BULK_FRAME_BYTES;
+
+use super::Load;
+
+/// How long a write may wait in the log behind other writes, if nothing calls for more.
+pub(super) const QUEUEING_DELAY: Duration = Duration::from_millis(100);
+
+/// A disk writes nothing during a sync, so the target should span several.
+const BASE_LATENCIES_PER_TARGET: u32 = 6;
+
+/// The limits up to which those two causes raise the target. A small write should take less than a
+/// second, even if it meets a slow sync.
+pub(super) const MAX_TARGET_FOR_BASE: Duration = Duration::from_millis(580);
+const MAX_TARGET_FOR_JITTER: Duration = Duration::from_millis(450);
+
+/// A target that is raised for the base latency leaves room for the jitter within this time.
+const MAX_LATENCY: Duration = Duration::from_millis(780);
+
+/// A follower stores a frame only once it has all of it, so a slow link needs several in flight.
+const PIPELINE_BYTES: u64 = 3 * MAX_BULK_FRAME_BYTES as u64;
+
+/// The least size, and the one that applies while writes are late.
+const INITIAL_BYTES: u64 = 64 << 10;
+const MIN_BYTES: u64 = 16 << 10;
+
+/// The store applies this many entries within a millisecond or so. The cost of a custom state
+/// machine's entries is unknown, but one should be replicated while another is applied.
+const MIN_STORE_ENTRIES: u64 = 1024;
+const MIN_CUSTOM_MACHINE_ENTRIES: u64 = 2;
+
+/// A peak counts for one to two periods. They are short while writes are late, since the link may
+/// have become slower, or the commands costlier.
+pub(super) const LONG_PERIOD: Duration = Duration::from_secs(5);
+const SHORT_PERIOD: Duration = Duration::from_secs(1);
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// What the window has observed about a write that was just applied.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Delivery {
+    pub(super) latency: Duration,
+    /// What was in the log when the write had been appended.
+    pub(super) backlog: Load,
+    /// What was in the log just before it was applied. Later writes may have shared its sync.
+    pub(super) final_backlog: Load,
+    /// What has been applied since the oldest write of `backlog` was appended, and that time span.
+    pub(super) progress: (Load, Duration),
+}
+
+/// The highest values in a period.
+#[derive(Clone, Copy, Debug, Default)]
+struct Peaks {
+    /// The load that was applied per second.
+    rate: Load,
+    latency: Duration,
+    jitter: Duration,
+}
+
+impl Peaks {
+    fn max(self, other: Peaks) -> Peaks {
+        Peaks {
+            rate: self.rate.max(other.rate),
+            latency: self.latency.max(other.latency),
+            jitter: self.jitter.max(other.jitter),
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Sizer {
+    pub(super) limit: Load,
+    pub(super) target: Duration,
+    min_entries: u64,
+    /// The peaks of the current period, and of the one before.
+    periods: [Peaks; 2],
+    /// The latest measurements of the base latency, which is their minimum. One may have met a slow
+    /// sync.
+    base_samples: [Option<Duration>; 3],
+}
+
+impl Sizer {
+    pub(super) fn new(has_custom_machine: bool) -> Sizer {
+        let entries =
+            if has_custom_machine { MIN_CUSTOM_MACHINE_ENTRIES } else { MIN_STORE_ENTRIES };
+        Sizer {
+            limit: Load { bytes: INITIAL_BYTES, entries },
+            target: QUEUEING_DELAY,
+            min_entries: entries,
+            periods: Default::default(),
+            base_samples: Default::default(),
+        }
+    }
+
+    /// The longest that recent writes took, unless that was a stall.
+    pub(super) fn usual_latency(&self) -> Duration {
+        self.peaks().latency.min(self.target)
+    }
+
+    pub(super) fn on_delivery(&mut self, delivery: &Delivery) {
+        let Delivery { latency, backlog, final_backlog, progress: (applied, span) } = *delivery;
+        // The window at most doubles, because a short burst may pass a link faster than a long one.
+        let mut rate = backlog.scale(latency.max(self.target / 2), SECOND);
+        // Acknowledgements come in bursts, which make either estimate too high at times. This one
+        // lags, so it would slow the growth of a window that is still too small.
+        if self.has_late_writes() {
+            rate = rate.min(applied.scale(span, SECOND));
+        }
+        self.periods[0].rate = self.periods[0].rate.max(rate);
+        // Under a light load the rate says nothing, and the least limit stands in for it.
+        let best_rate = self.peaks().rate.max(self.least_limit().scale(self.target, SECOND));
+        let drain_time = SECOND.mul_f64(backlog.max(final_backlog).fraction_of(best_rate));
+        let jitter = latency.saturating_sub(drain_time);
+        self.periods[0] = self.periods[0].max(Peaks { rate, latency, jitter });
+        self.base_samples.iter_mut().flatten().for_each(|base| *base = latency.min(*base));
+        self.target = self.target_latency();
+        // An old rate may keep the window open, but only the present one widens it.
+        self.limit = self.best_limit().min(self.limit.max(self.limit_for(rate)));
+    }
+
+    /// Records a measurement of the base latency. Returns whether another one should confirm it.
+    pub(super) fn on_base_latency(&mut self, latency: Duration) -> bool {
+        self.base_samples.rotate_right(1);
+        self.base_samples[0] = Some(latency);
+        self.target = self.target_latency();
+        latency > 2 * self.base_latency() + QUEUEING_DELAY / 10
+    }
+
+    /// Starts a new period if the current one, which is this old, is over. Returns whether it was.
+    pub(super) fn end_period_after(&mut self, age: Duration) -> bool {
+        let period =
+            if self.has_late_writes() { SHORT_PERIOD + 2 * self.target } else { LONG_PERIOD };
+        if age >= period {
+            self.periods = [Peaks::default(), self.periods[0]];
+            self.limit = self.limit.min(self.best_limit());
+        }
+        age >= period
+    }
+
+    fn target_latency(&self) -> Duration {
+        let (base, jitter) = (self.base_latency(), self.peaks().jitter);
+        let for_base = (QUEUEING_DELAY + BASE_LATENCIES_PER_TARGET * base)
+            .min(MAX_TARGET_FOR_BASE)
+            .min(MAX_LATENCY.saturating_sub(jitter));
+        let for_jitter = (QUEUEING_DELAY + 2 * jitter).min(MAX_TARGET_FOR_JITTER);
+        // A write that arrives during a sync waits for two, however small the window is.
+        (QUEUEING_DELAY + 2 * base).max(for_base).max(for_jitter)
+    }
+
+    fn limit_for(&self, rate: Load) -> Load {
+        let pipeline_time = SECOND.mul_f64(PIPELINE_BYTES as f64 / rate.bytes.max(1) as f64);
+        rate.scale(SECOND, self.target.max(pipeline_time.min(MAX_TARGET_FOR_JITTER)))
+    }
+
+    fn best_limit(&self) -> Load {
+        self.limit_for(self.peaks().rate).max(self.least_limit())
+    }
+
+    fn least_limit(&self) -> Load {
+        let bytes = if self.has_late_writes() { MIN_BYTES } else { INITIAL_BYTES };
+        Load { bytes, entries: self.min_entries }
+    }
+
+    fn base_latency(&self) -> Duration {
+        self.base_samples.into_iter().flatten().min().unwrap_or_default()
+    }
+
+    fn has_late_writes(&self) -> bool {
+        self.peaks().latency > self.target
+    }
+
+    fn peaks(&self) -> Peaks {
+        self.periods[0].max(self.periods[1])
+    }
+}
