@@ -9,7 +9,7 @@
 use bytes::Bytes;
 use raft_consensus::RaftError;
 use raft_model::{BatchBuilder, EntryKind, Index, LogId};
-use raft_wire::RequestBody;
+use raft_wire::{RejectionCode, RequestBody};
 
 use super::Driver;
 use super::capacity::held_reply_bytes;
@@ -51,6 +51,11 @@ pub(super) enum Admission {
     Defer,
 }
 
+/// Whether the client will retry a write, and expects that its later writes don't pass it.
+fn is_retried_in_order(lane: Lane, result: &Result<(), RequestError>) -> bool {
+    lane.is_ordered() && result.as_ref().is_err_and(|error| error.code() == RejectionCode::Busy)
+}
+
 /// When a write is admitted.
 impl Driver {
     /// Admits a write that has just arrived, or lets it wait for its turn.
@@ -65,6 +70,19 @@ impl Driver {
         let needs_execution = self.replica.needs_execution(&command);
         let lane = if needs_execution { Lane::Executor } else { Lane::Direct };
         self.flow.check_order(lane, &waiter)?;
+        let result = self.admit_or_enqueue(waiter, lane, command);
+        if is_retried_in_order(lane, &result) {
+            self.flow.keep_order_after(self.consensus.now(), &waiter);
+        }
+        result
+    }
+
+    fn admit_or_enqueue(
+        &mut self,
+        waiter: Waiter,
+        lane: Lane,
+        command: Bytes,
+    ) -> Result<(), RequestError> {
         if self.is_turn_of(waiter.client, lane) && self.fits_log(&command) {
             return self.start_write(waiter, command);
         }
@@ -147,8 +165,12 @@ impl Driver {
                 Ok(false) => self.start_write(waiter, command),
                 joined => joined.map(drop),
             };
-            if let Err(error) = result {
-                self.clients.reject(waiter.client, waiter.request_id, &error);
+            if let Err(error) = &result {
+                self.clients.reject(client, waiter.request_id, error);
+            }
+            if is_retried_in_order(lane, &result) {
+                self.flow.keep_order_after(self.consensus.now(), &waiter);
+                self.flow.shed_waiting(self.consensus.now(), &mut self.clients, client);
             }
         }
         self.flow.waiting_write_count() < waiting_count

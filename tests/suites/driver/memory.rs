@@ -293,6 +293,10 @@ fn values_overwritten_during_snapshot_count_twice() {
     let (mut cluster, leader, snapshot_request) = cluster_with_stalled_snapshot();
     let first_rejected = (0..32).find(|index| put_large(&mut cluster, leader, *index) == "busy");
     assert!(first_rejected.is_some_and(|index| index > 10), "{first_rejected:?}");
+    // A write that needs no memory doesn't overtake the retry, which may come within a second.
+    assert_eq!(cluster.write(leader, "k31", ""), "busy");
+    cluster.run_ms(1000);
+    assert_eq!(cluster.node(leader).driver.metrics().shed_writes, 0);
     delete(&mut cluster, leader, "k0");
     cluster.stalled_file_threads.clear();
     cluster.wait_for_reply(snapshot_request);

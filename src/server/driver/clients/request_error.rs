@@ -138,6 +138,8 @@ pub enum RequestError {
     /// The same for the rest of a long pipeline, whose rejections share the link with the entries.
     #[error("overloaded")]
     PipelineOverloaded,
+    #[error("an earlier write of this connection was rejected; nothing was written: retry both")]
+    BehindRejectedWrite,
     #[error("this node has reached its limit of {max} clients; nothing was done")]
     TooManyClients { max: u64 },
     #[error("too many concurrent admin requests")]
@@ -295,6 +297,7 @@ impl RequestError {
             Self::Busy
             | Self::Overloaded
             | Self::PipelineOverloaded
+            | Self::BehindRejectedWrite
             | Self::TooManyClients { .. }
             | Self::TooManyAdminRequests
             | Self::TooManyScans

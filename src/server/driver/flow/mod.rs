@@ -67,6 +67,19 @@ struct SheddingPeriod {
     last_request_id: u64,
     until: Time,
     shed_count: usize,
+    /// Whether the first write was rejected for an overload, and not for a lack of memory.
+    is_overload: bool,
+}
+
+impl SheddingPeriod {
+    fn new(now: Time, is_overload: bool) -> SheddingPeriod {
+        SheddingPeriod {
+            last_request_id: 0,
+            until: now + SHEDDING_PERIOD,
+            shed_count: 0,
+            is_overload,
+        }
+    }
 }
 
 impl FlowControl {
@@ -268,18 +281,35 @@ impl FlowControl {
 
     /// Records that a write is shed, and returns its rejection.
     fn shed(&mut self, now: Time, lane: Lane, waiter: &Waiter) -> RequestError {
-        self.monitor.rejected_writes += 1;
+        let mut error = RequestError::Overloaded;
         if lane.is_ordered() {
-            let new =
-                SheddingPeriod { last_request_id: 0, until: now + SHEDDING_PERIOD, shed_count: 0 };
-            let period = self.shedding.entry(waiter.client).or_insert(new);
+            let period =
+                self.shedding.entry(waiter.client).or_insert(SheddingPeriod::new(now, true));
             period.last_request_id = waiter.request_id;
             period.shed_count += 1;
+            if !period.is_overload {
+                return RequestError::BehindRejectedWrite;
+            }
             if period.shed_count > EXPLAINED_REJECTIONS {
-                return RequestError::PipelineOverloaded;
+                error = RequestError::PipelineOverloaded;
             }
         }
-        RequestError::Overloaded
+        self.monitor.rejected_writes += 1;
+        error
+    }
+
+    /// Keeps the client's later writes from overtaking the retry of one that was rejected as `busy`.
+    pub(crate) fn keep_order_after(&mut self, now: Time, waiter: &Waiter) {
+        let period = self.shedding.entry(waiter.client).or_insert(SheddingPeriod::new(now, false));
+        period.last_request_id = waiter.request_id;
+    }
+
+    /// Rejects a client's waiting direct writes, which are behind such a write.
+    pub(crate) fn shed_waiting(&mut self, now: Time, clients: &mut Clients, client: ClientId) {
+        for WaitingWrite { waiter, .. } in self.queue.take_from((client, Lane::Direct), |_| true) {
+            let error = self.shed(now, Lane::Direct, &waiter);
+            clients.reject(waiter.client, waiter.request_id, &error);
+        }
     }
 
     /// The write whose turn it is in these lanes.

@@ -48,7 +48,7 @@ pub(crate) enum Lane {
 
 impl Lane {
     /// Only gates send writes for the executor, and they expect no order among them.
-    pub(super) fn is_ordered(self) -> bool {
+    pub(crate) fn is_ordered(self) -> bool {
         self == Lane::Direct
     }
 }
