@@ -240,6 +240,11 @@ impl ClusterHealth {
         }
     }
 
+    /// Whether the latest probe has found a leader that accepts writes.
+    pub(crate) fn has_working_leader(&self) -> bool {
+        self.has_reached_leader() && self.last_error().is_none()
+    }
+
     /// Whether the gate has found a working leader since its start.
     pub(crate) fn has_reached_leader(&self) -> bool {
         self.lock_state().has_reached_leader

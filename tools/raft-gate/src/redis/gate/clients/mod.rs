@@ -42,7 +42,7 @@ pub(crate) use self::subscriber::{
 };
 pub(crate) use self::transactions::{PreparedTransaction, TransactionQueue, WatchedKeys};
 use super::environment::{Environment, GateSettings};
-use super::types::{ClientId, not_ready_reply};
+use super::types::{ClientId, rest_of_pipeline_reply};
 use super::users::{UserId, UserTable};
 
 /// How often the commands in `Clients::deferred_waits` are retried.
@@ -250,7 +250,7 @@ impl Clients {
         // its timeout. The client would give up and resend everything, so reject the rest of the
         // pipeline immediately.
         if reply.error_code() == Some(ErrorCode::Unknown) {
-            client.reject_rest_of_pipeline(not_ready_reply());
+            client.reject_rest_of_pipeline(rest_of_pipeline_reply());
             client.has_unknown_outcome = true;
         }
         client.state = ClientState::Idle;

@@ -18,7 +18,7 @@ use raft_model::Time;
 use super::Clients;
 use super::connection::Client;
 use crate::redis::gate::environment::Environment;
-use crate::redis::gate::types::not_ready_reply;
+use crate::redis::gate::types::rest_of_pipeline_reply;
 
 /// A pipeline shorter than this fits into one packet, so it arrives all at once.
 const PACKET_BYTES: usize = 1024;
@@ -172,7 +172,7 @@ impl Clients {
             let may_retry = self.is_pipeline_complete(slot, env);
             let with_safe_code =
                 |reply| if may_retry { Cow::Borrowed(reply) } else { make_non_retryable(reply) };
-            let error_for_rest = not_ready_reply();
+            let error_for_rest = rest_of_pipeline_reply();
             let client = &mut self.connections[slot];
             client.reject_rest_of_pipeline(with_safe_code(&error_for_rest).into_owned());
             return client.write_reply(&with_safe_code(reply));

@@ -181,6 +181,24 @@ fn unsent_commands_fail_at_timeout() {
 }
 
 #[test]
+fn rejections_name_their_cause() {
+    let (mut harness, client) = Harness::with_client();
+    let time_out = |harness: &mut Harness, pipeline| {
+        harness.feed(client, &encode_pipeline(pipeline));
+        harness.advance_time(Duration::from_secs(3));
+        harness.serve_woken();
+        harness.read_replies(client)
+    };
+    assert!(time_out(&mut harness, "INCR n").starts_with("-LOADING the cluster isn't ready"));
+    harness.gate.env.health().record_success();
+    assert!(time_out(&mut harness, "INCR n").starts_with("-LOADING the cluster is overloaded"));
+    // The last command is deferred until the others have their replies.
+    let replies = time_out(&mut harness, "INCR n; RAFT.ONCE s 1 INCR n; KEYS *");
+    assert!(replies.contains(" an earlier command of the pipeline failed"), "{replies}");
+    assert!(!replies.contains("isn't ready"), "{replies}");
+}
+
+#[test]
 fn pipeline_waits_only_once_for_leader() {
     let (mut harness, client) = Harness::with_client();
     harness.feed(client, &encode_pipeline("GET n; INCR n; MULTI; INCR n; EXEC").repeat(5));

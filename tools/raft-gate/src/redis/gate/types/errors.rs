@@ -51,15 +51,19 @@ impl Denial {
     }
 }
 
-/// The reply if the cluster is unavailable and the command had no effect. Redis clients retry such
-/// a command automatically.
-pub(crate) fn not_ready_reply() -> Reply {
-    Reply::Error("LOADING the cluster isn't ready; nothing was done, try again".into())
+/// The reply to the rest of a pipeline, after one of its commands has failed. Redis clients retry
+/// such a command automatically.
+pub(crate) fn rest_of_pipeline_reply() -> Reply {
+    ErrorCode::Loading
+        .reply("an earlier command of the pipeline failed; nothing was done, try again")
 }
 
 /// The reply to a command that has waited for the cluster until its timeout, and had no effect.
 pub(crate) fn timed_out_reply(health: &ClusterHealth) -> Reply {
-    unreachable_leader_reply(health).unwrap_or_else(not_ready_reply)
+    let cause = if health.has_working_leader() { "is overloaded" } else { "isn't ready" };
+    unreachable_leader_reply(health).unwrap_or_else(|| {
+        ErrorCode::Loading.reply(format_args!("the cluster {cause}; nothing was done, try again"))
+    })
 }
 
 fn unreachable_leader_reply(health: &ClusterHealth) -> Option<Reply> {
