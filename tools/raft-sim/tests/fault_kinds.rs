@@ -248,6 +248,19 @@ fn empty_nodes_join_automatically() {
 }
 
 #[test]
+fn write_window_keeps_up_with_fixed_ones() {
+    let overrides =
+        ScenarioOverrides { faults: Some(vec![Fault::Flows]), ..ScenarioOverrides::default() };
+    // Mixed lanes, slow syncs, some slow syncs among fast ones, and a custom state machine.
+    for seed in [97, 28, 87, 247] {
+        let scenario = Scenario::generate(seed, &overrides);
+        let report = run(&scenario, false);
+        assert!(report.violation.is_none(), "seed {seed}: {scenario}: {:?}", report.violation);
+        assert!(report.markers.contains_key("keeps up with the best fixed window"), "seed {seed}");
+    }
+}
+
+#[test]
 fn guards_survive_cancellations_outages_and_restores() {
     let expected = [
         "cancels a call for a guard",

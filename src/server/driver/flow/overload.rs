@@ -154,7 +154,9 @@ fn slowest_resource(consensus: &RaftHandle, sample: &LatencySample) -> Overloade
     let round_trip = peers.iter().filter_map(|peer| peer.round_trip).min().unwrap_or_default();
     let is_link_free =
         round_trip < in_log / 16 && sample.write_bytes <= MAX_BULK_FRAME_BYTES as u64;
-    if until(durable_at) > in_log / 8 || is_link_free {
+    // A longer window adds waiting, but doesn't make the local sync any faster.
+    let slow_sync = in_log.min(QUEUEING_DELAY + sample.base_latency) / 8;
+    if until(durable_at) > slow_sync || is_link_free {
         OverloadedResource::Disk
     } else {
         OverloadedResource::Network

@@ -102,7 +102,12 @@ impl Sizer {
 
     /// The longest that recent writes took, unless that was a stall.
     pub(super) fn usual_latency(&self) -> Duration {
-        self.peaks().latency.min(self.target)
+        self.peaks().latency.min(self.max_usual_latency())
+    }
+
+    /// A longer latency is a stall. Small writes and the last large one exceed the window.
+    pub(super) fn max_usual_latency(&self) -> Duration {
+        self.window_time(self.peaks().rate) * 3 / 2
     }
 
     pub(super) fn on_delivery(&mut self, delivery: &Delivery) {
@@ -124,6 +129,10 @@ impl Sizer {
         self.target = self.target_latency();
         // An old rate may keep the window open, but only the present one widens it.
         self.limit = self.best_limit().min(self.limit.max(self.limit_for(rate)));
+        // With a long base latency, the rate alone would take many rounds to open the window.
+        if !self.has_late_writes() && latency <= 2 * self.base_latency() {
+            self.limit = self.limit.max(backlog.saturating_add(backlog));
+        }
     }
 
     /// Records a measurement of the base latency. Returns whether another one should confirm it.
@@ -156,8 +165,17 @@ impl Sizer {
     }
 
     fn limit_for(&self, rate: Load) -> Load {
-        let pipeline_time = SECOND.mul_f64(PIPELINE_BYTES as f64 / rate.bytes.max(1) as f64);
-        rate.scale(SECOND, self.target.max(pipeline_time.min(MAX_TARGET_FOR_JITTER)))
+        rate.scale(SECOND, self.window_time(rate))
+    }
+
+    /// The time whose writes the window holds, at this rate.
+    fn window_time(&self, rate: Load) -> Duration {
+        // So few bytes are a light load, or the commands of a slow state machine.
+        if rate.scale(SECOND, self.target).bytes <= MIN_BYTES {
+            return self.target;
+        }
+        let pipeline_time = SECOND.mul_f64(PIPELINE_BYTES as f64 / rate.bytes as f64);
+        self.target.max(pipeline_time.min(MAX_TARGET_FOR_JITTER))
     }
 
     fn best_limit(&self) -> Load {
@@ -169,7 +187,7 @@ impl Sizer {
         Load { bytes, entries: self.min_entries }
     }
 
-    fn base_latency(&self) -> Duration {
+    pub(super) fn base_latency(&self) -> Duration {
         self.base_samples.into_iter().flatten().min().unwrap_or_default()
     }
 

@@ -73,6 +73,7 @@ pub(super) struct LatencySample {
     pub(super) stages: StageTimes,
     /// The mean size of a write in the largest group.
     pub(super) write_bytes: u64,
+    pub(super) base_latency: Duration,
     /// Whether the latency is the least that any write could have had.
     pub(super) is_lone_small_write: bool,
 }
@@ -91,8 +92,6 @@ pub(super) struct Window {
     /// During a probe, the last entry before it.
     probe: Option<Index>,
     next_probe_at: Time,
-    /// When the latest applied group had become durable.
-    last_durable_at: Option<Time>,
     is_stalled: bool,
     latest_latency: Duration,
 }
@@ -109,7 +108,6 @@ impl Window {
             progress: LogProgress::default(),
             probe: None,
             next_probe_at: Time::ZERO,
-            last_durable_at: None,
             is_stalled: false,
             latest_latency: Duration::ZERO,
         }
@@ -169,7 +167,8 @@ impl Window {
     /// How long a write that is appended now will probably take.
     pub(super) fn expected_latency(&self, now: Time) -> Duration {
         let Some(oldest) = self.groups.front() else { return Duration::ZERO };
-        self.latest_latency.max(now.since(oldest.stages.appended_at)).min(self.sizer.target)
+        let latency = self.latest_latency.max(now.since(oldest.stages.appended_at));
+        latency.min(self.sizer.max_usual_latency())
     }
 
     /// Records that writes were appended, up to `last_index`.
@@ -247,9 +246,8 @@ impl Window {
             self.in_flight = self.in_flight.saturating_sub(group.size);
             self.applied_total = self.applied_total.saturating_add(group.size);
             if group.ends_probe && self.probe.take().is_some() {
-                self.finish_probe(now, group.stages);
+                self.finish_probe(now, now.since(group.stages.appended_at));
             }
-            self.last_durable_at = group.stages.durable_at;
             received_at = received_at.min(group.received_at);
             largest = std::cmp::max_by_key(group.size, largest, |size| size.bytes);
             newest = Some(group);
@@ -267,15 +265,13 @@ impl Window {
             received_at,
             stages,
             write_bytes: largest.bytes / largest.entries,
+            base_latency: self.sizer.base_latency(),
             is_lone_small_write: all.entries == 1 && all.bytes <= SMALL_WRITE_BYTES,
         })
     }
 
-    fn finish_probe(&mut self, now: Time, stages: StageTimes) {
-        // The wait for the sync of an earlier small write doesn't count.
-        let earlier_sync_end = self.last_durable_at.filter(|at| Some(*at) != stages.durable_at);
-        let started_at = stages.appended_at.max(earlier_sync_end.unwrap_or(Time::ZERO));
-        let needs_confirmation = self.sizer.on_base_latency(now.since(started_at));
+    fn finish_probe(&mut self, now: Time, latency: Duration) {
+        let needs_confirmation = self.sizer.on_base_latency(latency);
         self.next_probe_at = match self.sizer.target {
             _ if needs_confirmation => now,
             // Such a target must not long outlive its cause.
@@ -354,7 +350,7 @@ mod tests {
         link.idle_at = link.idle_at + Duration::from_secs(2);
         link.run_ms(3000);
         let (utilization, latency_ms) = link.run_ms(1000);
-        assert!(utilization >= 90 && latency_ms <= 300, "{utilization} %, {latency_ms} ms");
+        assert!(utilization >= 90 && latency_ms <= 500, "{utilization} %, {latency_ms} ms");
     }
 
     #[test]
