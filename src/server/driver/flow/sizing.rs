@@ -15,7 +15,7 @@ use super::Load;
 pub(super) const QUEUEING_DELAY: Duration = Duration::from_millis(100);
 
 /// A disk writes nothing during a sync, so the target should span several.
-const BASE_LATENCIES_PER_TARGET: u32 = 6;
+const SYNCS_PER_TARGET: u32 = 5;
 
 /// The limits up to which those two causes raise the target. A small write should take less than a
 /// second, even if it meets a slow sync.
@@ -82,9 +82,9 @@ pub(super) struct Sizer {
     min_entries: u64,
     /// The peaks of the current period, and of the one before.
     periods: [Peaks; 2],
-    /// The latest measurements of the base latency, which is their minimum. One may have met a slow
-    /// sync.
-    base_samples: [Option<Duration>; 3],
+    /// The latest measurements of the base latency, each with its backlog. The lowest counts, since
+    /// one may have met a slow sync.
+    base_samples: [Option<(Duration, Load)>; 3],
 }
 
 impl Sizer {
@@ -120,12 +120,9 @@ impl Sizer {
             rate = rate.min(applied.scale(span, SECOND));
         }
         self.periods[0].rate = self.periods[0].rate.max(rate);
-        // Under a light load the rate says nothing, and the least limit stands in for it.
-        let best_rate = self.peaks().rate.max(self.least_limit().scale(self.target, SECOND));
-        let drain_time = SECOND.mul_f64(backlog.max(final_backlog).fraction_of(best_rate));
-        let jitter = latency.saturating_sub(drain_time);
+        let jitter = latency.saturating_sub(self.drain_time(backlog.max(final_backlog)));
         self.periods[0] = self.periods[0].max(Peaks { rate, latency, jitter });
-        self.base_samples.iter_mut().flatten().for_each(|base| *base = latency.min(*base));
+        self.base_samples.iter_mut().flatten().for_each(|(base, _)| *base = latency.min(*base));
         self.target = self.target_latency();
         // An old rate may keep the window open, but only the present one widens it.
         self.limit = self.best_limit().min(self.limit.max(self.limit_for(rate)));
@@ -136,9 +133,9 @@ impl Sizer {
     }
 
     /// Records a measurement of the base latency. Returns whether another one should confirm it.
-    pub(super) fn on_base_latency(&mut self, latency: Duration) -> bool {
+    pub(super) fn on_base_latency(&mut self, latency: Duration, backlog: Load) -> bool {
         self.base_samples.rotate_right(1);
-        self.base_samples[0] = Some(latency);
+        self.base_samples[0] = Some((latency, backlog));
         self.target = self.target_latency();
         latency > 2 * self.base_latency() + QUEUEING_DELAY / 10
     }
@@ -155,13 +152,15 @@ impl Sizer {
     }
 
     fn target_latency(&self) -> Duration {
-        let (base, jitter) = (self.base_latency(), self.peaks().jitter);
-        let for_base = (QUEUEING_DELAY + BASE_LATENCIES_PER_TARGET * base)
+        let ((base, backlog), jitter) = (self.base_sample(), self.peaks().jitter);
+        // What a round trip and a sync take, whatever the size of the write.
+        let fixed = base.saturating_sub(self.drain_time(backlog));
+        let for_base = (QUEUEING_DELAY + base + SYNCS_PER_TARGET * fixed)
             .min(MAX_TARGET_FOR_BASE)
             .min(MAX_LATENCY.saturating_sub(jitter));
         let for_jitter = (QUEUEING_DELAY + 2 * jitter).min(MAX_TARGET_FOR_JITTER);
         // A write that arrives during a sync waits for two, however small the window is.
-        (QUEUEING_DELAY + 2 * base).max(for_base).max(for_jitter)
+        (QUEUEING_DELAY + base + fixed).max(for_base).max(for_jitter)
     }
 
     fn limit_for(&self, rate: Load) -> Load {
@@ -188,7 +187,19 @@ impl Sizer {
     }
 
     pub(super) fn base_latency(&self) -> Duration {
-        self.base_samples.into_iter().flatten().min().unwrap_or_default()
+        self.base_sample().0
+    }
+
+    fn base_sample(&self) -> (Duration, Load) {
+        let samples = self.base_samples.into_iter().flatten();
+        samples.min_by_key(|(latency, _)| *latency).unwrap_or_default()
+    }
+
+    /// How long a backlog takes at the best rate. Under a light load that says nothing, and the least
+    /// limit stands in for it.
+    fn drain_time(&self, backlog: Load) -> Duration {
+        let rate = self.peaks().rate.max(self.least_limit().scale(self.target, SECOND));
+        SECOND.mul_f64(backlog.fraction_of(rate))
     }
 
     fn has_late_writes(&self) -> bool {

@@ -246,7 +246,7 @@ impl Window {
             self.in_flight = self.in_flight.saturating_sub(group.size);
             self.applied_total = self.applied_total.saturating_add(group.size);
             if group.ends_probe && self.probe.take().is_some() {
-                self.finish_probe(now, now.since(group.stages.appended_at));
+                self.finish_probe(now, &group);
             }
             received_at = received_at.min(group.received_at);
             largest = std::cmp::max_by_key(group.size, largest, |size| size.bytes);
@@ -270,8 +270,9 @@ impl Window {
         })
     }
 
-    fn finish_probe(&mut self, now: Time, latency: Duration) {
-        let needs_confirmation = self.sizer.on_base_latency(latency);
+    fn finish_probe(&mut self, now: Time, group: &WriteGroup) {
+        let latency = now.since(group.stages.appended_at);
+        let needs_confirmation = self.sizer.on_base_latency(latency, group.backlog);
         self.next_probe_at = match self.sizer.target {
             _ if needs_confirmation => now,
             // Such a target must not long outlive its cause.
