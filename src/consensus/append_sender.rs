@@ -2,6 +2,8 @@
 //! for each peer, in parallel with writing the entries to its own disk (dissertation, section
 //! 10.2.1).
 
+use std::collections::VecDeque;
+
 use raft_model::{
     AppendEntries, Index, IndexRange, LogId, Member, Message, MessageBody, Term, Time,
 };
@@ -10,7 +12,6 @@ use super::compaction::SnapshotRetention;
 use super::core::{Raft, Role};
 use super::interface::{Config, Output};
 use super::log_view::LogView;
-use super::output_queue::OutputQueue;
 use super::progress::{Progress, ProgressState};
 use super::replication::LeaderState;
 
@@ -75,7 +76,7 @@ pub(super) struct Replicator<'a> {
     pub(super) now: Time,
     /// The id of the most recent disk read.
     pub(super) last_ticket: &'a mut u64,
-    pub(super) outputs: &'a mut OutputQueue,
+    pub(super) outputs: &'a mut VecDeque<Output>,
 }
 
 impl Replicator<'_> {

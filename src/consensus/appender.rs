@@ -1,45 +1,65 @@
-//! Appends a run of client commands to the leader's log, with one admission check for all of them.
+//! Appends a run of entries to the leader's log, with one check of its role for all of them.
 
 use raft_model::{EntryHeader, EntryKind, LogId, LogTime, Term, Time};
 
 use super::core::Raft;
-use super::interface::Input;
-use super::log_view::LogView;
+use super::interface::{Input, RaftError};
 
-/// Assigns log positions to commands. For each, it replaces one [`Input::Propose`] and the
-/// resulting [`Output::Proposed`](super::Output::Proposed).
+/// The right to append a run of entries. It ends with the core's next input or poll.
 #[derive(Debug)]
-pub struct CommandAppender<'a> {
-    log: &'a mut LogView,
+pub struct AppendPermit {
     term: Term,
     time: LogTime,
-    free_bytes: u64,
+    pending_bytes: u64,
+    max_pending_bytes: u64,
 }
 
-impl Raft {
-    /// Starts a run of commands. Returns `None` if the node accepts no proposals, or if it has
-    /// pending outputs, which the new entries must not overtake.
-    pub fn command_appender(&mut self, now: Time) -> Option<CommandAppender<'_>> {
-        self.handle(now, Input::ClockUpdate);
-        if !self.outputs.is_empty() || self.proposal_error(0).is_some() {
-            return None;
-        }
-        Some(CommandAppender {
-            term: self.durability.current_term(),
-            time: self.clock.read(),
-            free_bytes: self.config.max_unpersisted_bytes.saturating_sub(self.pending_bytes()),
-            log: &mut self.log,
-        })
+impl AppendPermit {
+    /// Whether the log takes another entry of `bytes` encoded bytes.
+    #[inline]
+    #[must_use]
+    pub const fn has_room_for(&self, bytes: u64) -> bool {
+        fits(self.pending_bytes, bytes, self.max_pending_bytes)
     }
 }
 
-impl CommandAppender<'_> {
-    /// Appends an entry of `bytes` encoded bytes, unless too much would then be uncommitted. The
-    /// caller must add the entry to its log before it polls the core.
+/// A log without pending entries takes one of any size.
+pub(super) const fn fits(pending_bytes: u64, bytes: u64, max_pending_bytes: u64) -> bool {
+    pending_bytes == 0 || pending_bytes + bytes <= max_pending_bytes
+}
+
+impl Raft {
+    /// Starts a run of entries. They must not overtake a queued output, so take those first, with
+    /// [`Raft::pop_queued_output`].
+    pub fn start_run(&mut self, now: Time) -> Result<AppendPermit, RaftError> {
+        self.handle(now, Input::ClockUpdate);
+        match self.proposal_error(0) {
+            Some(error) => Err(error),
+            None if !self.outputs.is_empty() => Err(RaftError::NotReady),
+            None => Ok(AppendPermit {
+                term: self.durability.current_term(),
+                time: self.clock.read(),
+                pending_bytes: self.pending_bytes(),
+                max_pending_bytes: self.config.max_unpersisted_bytes,
+            }),
+        }
+    }
+
+    /// Appends an entry of `bytes` encoded bytes. The caller must add it to its own log at once.
     #[inline]
-    pub fn append(&mut self, bytes: u64) -> Option<EntryHeader> {
-        self.free_bytes = self.free_bytes.checked_sub(bytes)?;
-        let id = LogId::new(self.term, self.log.push(self.term, bytes));
-        Some(EntryHeader { kind: EntryKind::COMMAND, id, time: self.time })
+    pub fn append(
+        &mut self,
+        permit: &mut AppendPermit,
+        kind: EntryKind,
+        bytes: u64,
+    ) -> Result<EntryHeader, RaftError> {
+        // A leader that steps down emits an event.
+        assert!(self.needs_flush && self.outputs.is_empty(), "the permit has ended");
+        if !permit.has_room_for(bytes) {
+            return Err(RaftError::Busy);
+        }
+        permit.pending_bytes += bytes;
+        let id = LogId::new(permit.term, self.log.push(permit.term, bytes));
+        Ok(EntryHeader { kind, id, time: permit.time })
     }
 }

@@ -1,7 +1,7 @@
 //! The `Raft` state machine: its state, the dispatch of inputs, and the order in which it produces
 //! outputs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use raft_model::events::RoleChangeReason;
 use raft_model::{
@@ -10,6 +10,7 @@ use raft_model::{
 };
 
 use super::abstention::DeferredVoteRequests;
+use super::appender::fits;
 use super::compaction::SnapshotRetention;
 use super::disk::DiskWaitReport;
 use super::durability::DurabilityTracker;
@@ -21,7 +22,6 @@ use super::interface::{Config, Input, Output, RaftError, RequestToken, RoleKind}
 use super::log_clock::{LeaderTimestamp, LogClock};
 use super::log_view::LogView;
 use super::membership::ConfigurationStack;
-use super::output_queue::OutputQueue;
 use super::peer_health::RepeatedSilences;
 use super::quorum::VoterCount;
 use super::random::TimeoutRng;
@@ -101,7 +101,7 @@ pub struct Raft {
     pub(super) connections: BTreeMap<Member, PeerConnectionState>,
     /// The id of the most recent disk read for a peer.
     pub(super) last_ticket: u64,
-    pub(super) outputs: OutputQueue,
+    pub(super) outputs: VecDeque<Output>,
     /// Whether an input has arrived since the last `flush`.
     pub(super) needs_flush: bool,
 }
@@ -185,7 +185,7 @@ impl Raft {
             last_followed_leader: None,
             leader_down_reason: None,
             last_ticket: 0,
-            outputs: OutputQueue::default(),
+            outputs: VecDeque::new(),
             needs_flush: false,
             log,
             config,
@@ -294,6 +294,13 @@ impl Raft {
         self.outputs.pop_front()
     }
 
+    /// Like [`Raft::poll`], but only for the outputs that inputs have produced directly. Unlike a
+    /// poll, this ends no batch, and decides nothing by the clock.
+    #[must_use]
+    pub fn pop_queued_output(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+
     /// The latest time for the next [`Input::Tick`].
     #[must_use]
     pub fn deadline(&self) -> Option<Time> {
@@ -375,8 +382,7 @@ impl Raft {
         if self.is_bootstrap_tentative() {
             return Some(RaftError::NotReady);
         }
-        let pending_bytes = self.pending_bytes();
-        (pending_bytes > 0 && pending_bytes + bytes > self.config.max_unpersisted_bytes)
+        (!fits(self.pending_bytes(), bytes, self.config.max_unpersisted_bytes))
             .then_some(RaftError::Busy)
     }
 
@@ -397,12 +403,7 @@ impl Raft {
         let index = self.log.push(term, bytes);
         let time = self.clock.read();
         let header = EntryHeader { kind, id: LogId::new(term, index), time };
-        match (token, configuration) {
-            (Some(token), None) => self.outputs.push_proposed(token, header),
-            (token, configuration) => {
-                self.outputs.push_back(Output::Proposed { token, header, configuration });
-            }
-        }
+        self.outputs.push_back(Output::Proposed { token, header, configuration });
         index
     }
 

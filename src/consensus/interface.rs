@@ -97,7 +97,8 @@ pub enum Input {
     Disconnected(Member),
     /// A connection attempt to the given node's last working address was refused.
     PortClosed(NodeId),
-    /// A client proposes an entry.
+    /// Proposes an entry in order with the other inputs, as test scripts do. A node uses
+    /// [`Raft::start_run`](crate::Raft::start_run), which needs no token and no output.
     Propose {
         /// Returned in [`Output::Proposed`] or [`Output::Rejected`].
         token: RequestToken,

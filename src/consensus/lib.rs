@@ -196,7 +196,6 @@ mod log_clock;
 mod log_view;
 mod membership;
 mod membership_change;
-mod output_queue;
 mod peer_health;
 mod progress;
 mod quorum;
@@ -212,7 +211,7 @@ mod step;
 mod tests;
 mod timers;
 
-pub use appender::CommandAppender;
+pub use appender::AppendPermit;
 pub use raft_model::InitialState;
 
 pub use self::core::Raft;

@@ -1,264 +1,185 @@
-//! Decides whether and when this node accepts a write, for both write paths: the general one asks
-//! about one write, and the fast one about a whole run.
+//! Decides *whether* this node accepts a write; `writes.rs` decides when.
 //!
-//! *When* is up to the `flow` component: a write waits in its queue until the log has room.
-//! *Whether* is decided after that, against the log at that time, and also before a wait for
-//! room. A run doesn't show its commands. So a rule that needs the command is either part of
-//! `RunRules`, or defers the run, whose writes then come back one by one.
+//! A client's writes are admitted in *runs*, and a single write is a run of one. What holds for all
+//! writes of a run is looked up once, as its [`RunRules`].
 
-use bytes::Bytes;
-use raft_consensus::RaftError;
-use raft_model::{BatchBuilder, EntryKind, Index, LogId};
-use raft_wire::{RejectionCode, RequestBody};
+use raft_model::{EntryKind, Index, LogId};
+use raft_state::machine::command::Envelope;
+use raft_state::machine::users::PermissionChange;
 
 use super::Driver;
+use super::access::{RunAuthor, authorize_enabling};
 use super::capacity::held_reply_bytes;
-use super::clients::{RequestError, Requester};
-use super::consensus::{ClientId, Waiter};
-use super::flow::{Lane, Load, WaitingWrite, WriteId};
+use super::clients::RequestError;
+use super::consensus::ClientId;
+use super::flow::WriteId;
+use super::log::Proposal;
 
 /// An upper bound on what a run adds to the memory estimate, per byte of its frames. The overhead
 /// of cached entries, and their user's name, dominate for the shortest frames.
 const MEMORY_PER_FRAME_BYTE: u64 = 14;
 
-/// An upper bound on what naming its user adds to an entry.
-const MAX_USER_BYTES: usize = 260;
-
-/// After a write on the general path, no run can be appended until the core's outputs are processed.
-/// That happens after this many such writes.
-const MAX_SINGLE_WRITES: usize = 64;
-
-const ROOM_FOR_REJECTED_WRITES: Load = Load { bytes: 4 << 20, entries: u64::MAX };
-
-/// The writes that ask for admission.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Writes<'a> {
-    One(ClientId, &'a Bytes),
-    /// Any commands that pass `RunRules`, in frames of this total size.
-    Run {
-        frame_bytes: u64,
-    },
+/// What holds for all writes of a run.
+#[derive(Debug)]
+pub(super) struct RunRules {
+    client: ClientId,
+    /// `Ok(None)` unless permissions are enforced.
+    author: Result<Option<RunAuthor>, RequestError>,
+    feature_level: u32,
+    /// Whether the node has room for the run, whatever its commands are.
+    has_capacity: bool,
 }
 
-/// What to do with writes that aren't rejected.
+/// A client's command, with its envelope decoded.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Admission {
-    /// Log them as entries of this kind.
+pub(super) struct Command<'a> {
+    pub(super) bytes: &'a [u8],
+    /// `None` if the command has none, or an invalid one.
+    envelope: Option<Envelope<'a>>,
+}
+
+/// What to do with a write that isn't rejected.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Verdict {
+    /// Log it as an entry of this kind.
     Append(EntryKind),
-    /// Let the executor turn the write into an entry.
+    /// Let the executor turn it into an entry.
     Execute,
-    /// Ask again about the writes of a run, one by one.
-    Defer,
+    /// Give it the outcome of an earlier attempt, which is this unapplied entry.
+    Join(LogId),
+    /// Repeat the response to an earlier attempt, which was applied while this one waited.
+    Repeat,
 }
 
-/// Whether the client will retry a write, and expects that its later writes don't pass it.
-fn is_retried_in_order(lane: Lane, result: &Result<(), RequestError>) -> bool {
-    lane.is_ordered() && result.as_ref().is_err_and(|error| error.code() == RejectionCode::Busy)
-}
-
-/// When a write is admitted.
-impl Driver {
-    /// Admits a write that has just arrived, or lets it wait for its turn.
-    pub(super) fn handle_write(
-        &mut self,
-        waiter: Waiter,
-        command: Bytes,
-    ) -> Result<(), RequestError> {
-        if self.join_earlier_attempt(waiter, &command, None)? {
-            return Ok(());
-        }
-        let needs_execution = self.replica.needs_execution(&command);
-        let lane = if needs_execution { Lane::Executor } else { Lane::Direct };
-        self.flow.check_order(lane, &waiter)?;
-        let result = self.admit_or_enqueue(waiter, lane, command);
-        if is_retried_in_order(lane, &result) {
-            self.flow.keep_order_after(self.consensus.now(), &waiter);
-        }
-        result
-    }
-
-    fn admit_or_enqueue(
-        &mut self,
-        waiter: Waiter,
-        lane: Lane,
-        command: Bytes,
-    ) -> Result<(), RequestError> {
-        if self.is_turn_of(waiter.client, lane) && self.fits_log(&command) {
-            return self.start_write(waiter, command);
-        }
-        // A write that would only be rejected needn't wait, unless the reason is about to pass.
-        if !self.execution.blocks_proposals() && !self.is_changing_permissions() {
-            self.admit(Writes::One(waiter.client, &command))?;
-        }
-        self.flow.enqueue(lane, WaitingWrite::new(waiter, command, self.replica.applied_index()))
-    }
-
-    /// Whether the client's next write in this lane needn't wait.
-    #[inline]
-    pub(super) fn is_turn_of(&self, client: ClientId, lane: Lane) -> bool {
-        self.flow.may_bypass_queue(client, lane)
-            && self.open_lanes(self.flow.room()).contains(&lane)
-    }
-
-    /// The waiting write whose turn it is, if there is room for it.
-    fn next_admissible(&self) -> Option<(Lane, &WaitingWrite)> {
-        self.flow.next_waiting(self.open_lanes(self.flow.room())).or_else(|| {
-            let lanes = self.open_lanes(self.flow.headroom());
-            lanes.iter().find_map(|lane| self.flow.next_if_small(*lane))
-        })
-    }
-
-    /// The lanes that take a write now, if the window has this much room.
-    fn open_lanes(&self, room: Load) -> &'static [Lane] {
-        let will_reject = self.consensus.is_stopping()
-            || self
-                .consensus
-                .raft()
-                .proposal_error(0)
-                .is_some_and(|error| error != RaftError::Busy);
-        // A write that will be rejected needs no room in the log, but may wait for the executor.
-        let room = if will_reject { ROOM_FOR_REJECTED_WRITES } else { room };
-        let room = room.saturating_sub(self.execution.queued_writes());
-        // A running executor job may depend on the current end of the log.
-        if self.execution.blocks_proposals() || !Load::default().is_below(room) {
-            &[]
-        } else if self
-            .execution
-            .can_take_write(self.replica.applied_index(), self.flow.unapplied_bytes())
-        {
-            &[Lane::Direct, Lane::Executor]
-        } else {
-            &[Lane::Direct]
-        }
-    }
-
-    /// Whether the entry of a command stays within `MaxUnpersistedBytes`. The window doesn't ensure
-    /// that, because entries can be applied before this node's own disk has them.
-    fn fits_log(&self, command: &[u8]) -> bool {
-        let user_bytes =
-            if self.access.needs_authorization(&self.replica) { MAX_USER_BYTES } else { 0 };
-        let bytes = BatchBuilder::entry_bytes(command) + user_bytes;
-        self.consensus.raft().proposal_error(bytes as u64) != Some(RaftError::Busy)
-    }
-
-    /// Admits waiting writes while the log has room. Returns whether any left the queue.
-    pub(super) fn admit_waiting_writes(&mut self) -> bool {
-        self.flow.observe_log(&mut self.consensus, &self.replica);
-        let waiting_count = self.flow.waiting_write_count();
-        let mut single_count = 0;
-        while self.flow.waiting_write_count() > 0
-            && single_count < MAX_SINGLE_WRITES
-            && !self.is_changing_permissions()
-            && let Some((lane, next)) = self.next_admissible()
-            && self.fits_log(&next.command)
-        {
-            let client = next.waiter.client;
-            if lane == Lane::Direct {
-                if single_count == 0 && self.append_waiting_run(client) {
-                    continue;
-                }
-                single_count += 1;
-            }
-            let WaitingWrite { waiter, command, applied_before, .. } =
-                self.flow.dequeue(client, lane).expect("the write is waiting");
-            let result = match self.join_earlier_attempt(waiter, &command, Some(applied_before)) {
-                Ok(false) => self.start_write(waiter, command),
-                joined => joined.map(drop),
-            };
-            if let Err(error) = &result {
-                self.clients.reject(client, waiter.request_id, error);
-            }
-            if is_retried_in_order(lane, &result) {
-                self.flow.keep_order_after(self.consensus.now(), &waiter);
-                self.flow.shed_waiting(self.consensus.now(), &mut self.clients, client);
-            }
-        }
-        self.flow.waiting_write_count() < waiting_count
-    }
-
-    /// Whether this leader would reject a write until it has applied a change of users or roles. A
-    /// waiting write would lose its turn.
-    fn is_changing_permissions(&self) -> bool {
-        self.consensus.is_active_leader()
-            && self.access.has_unapplied_changes(self.replica.applied_index())
-    }
-
-    /// Gives a retry the outcome of an earlier attempt that is in the log. For a retry that has
-    /// waited, that includes an attempt that was applied in the meantime, after `applied_before`.
-    /// Returns false if there is no such attempt.
-    fn join_earlier_attempt(
-        &mut self,
-        waiter: Waiter,
-        command: &Bytes,
-        applied_before: Option<Index>,
-    ) -> Result<bool, RequestError> {
-        let Driver { consensus, clients, replica, access, flow, .. } = self;
-        let (Some(term), Some(write)) = (consensus.leader_term(), WriteId::of(None, command))
-        else {
-            return Ok(false);
-        };
-        let author = access.entry_author(clients, replica, waiter.client);
-        let write = WriteId { user: author.as_deref().and_then(Requester::user), ..write };
-        let pending = flow.find_earlier_attempt(replica, write);
-        let applied =
-            applied_before.filter(|index| *index < replica.applied_index()).and_then(|index| {
-                let cached = replica.common_state().cached_response(&write.session, write.user);
-                cached.filter(|(entry, _)| entry.index > index)
-            });
-        if pending.is_none() && applied.is_none() {
-            return Ok(false);
-        }
-        let body = RequestBody::Write(command.clone());
-        access.authorize_request(consensus, clients, replica, waiter.client, &body)?;
-        if let Some((entry, response)) = applied {
-            clients.complete_write(consensus.now(), waiter, entry, response);
-            clients.finish_write_replies();
-        } else if let Some(index) = pending {
-            flow.join(LogId::new(term, index), waiter);
-        }
-        Ok(true)
-    }
-}
-
-/// Whether a write is admitted.
-impl Driver {
-    /// Applies the admission rules. Their order determines which rejection a client gets.
-    // Inlining leaves each path with only the branches for its kind of `Writes`.
+impl<'a> Command<'a> {
     #[inline(always)]
-    pub(super) fn admit(&mut self, writes: Writes<'_>) -> Result<Admission, RequestError> {
-        let Driver { consensus, clients, log, replica, access, snapshots, capacity, .. } = self;
-        if access.needs_authorization(replica) {
-            match writes {
-                Writes::One(client, command) => {
-                    let body = RequestBody::Write(command.clone());
-                    access.authorize_request(consensus, clients, replica, client, &body)?;
-                }
-                Writes::Run { .. } if access.can_authorize_runs(replica) => {}
-                Writes::Run { .. } => return Ok(Admission::Defer),
-            }
-        }
-        let ((kind, required_level), run_memory) = match writes {
-            Writes::One(_, command) => (replica.classify_command(consensus, command)?, 0),
-            Writes::Run { frame_bytes } => {
-                ((EntryKind::COMMAND, 0), frame_bytes * MEMORY_PER_FRAME_BYTE)
-            }
+    pub(super) fn new(bytes: &'a [u8]) -> Command<'a> {
+        let is_enveloped = !PermissionChange::matches_tag(bytes);
+        Command { bytes, envelope: is_enveloped.then(|| Envelope::decode(bytes).ok()).flatten() }
+    }
+
+    /// Whether it opens a session or keeps it alive.
+    pub(super) const fn is_renewal(&self) -> bool {
+        matches!(self.envelope, Some(Envelope::Open { .. }))
+    }
+
+    /// The session of a command for the state machine, which is empty if it has none.
+    #[inline(always)]
+    fn session_name(&self) -> Option<&'a [u8]> {
+        let Some(Envelope::Command(session)) = self.envelope else { return None };
+        Some(session.map_or(&[], |header| header.id.name))
+    }
+}
+
+impl RunRules {
+    /// What identifies the command across its attempts, if it has a sequence number.
+    #[inline(always)]
+    pub(super) fn write_id<'a>(&'a self, command: Command<'a>) -> Option<WriteId<'a>> {
+        let Some(Envelope::Command(Some(session))) = command.envelope else { return None };
+        let author = self.author.as_ref().ok().and_then(Option::as_ref);
+        Some(WriteId { session, user: author.and_then(RunAuthor::user) })
+    }
+
+    /// The entry for the command that was just accepted.
+    #[inline(always)]
+    pub(super) fn proposal<'a>(&'a mut self, kind: EntryKind, command: &'a [u8]) -> Proposal<'a> {
+        let author = self.author.as_mut().ok().and_then(Option::as_mut);
+        let author = author.filter(|_| kind == EntryKind::COMMAND);
+        let (kind, payload) = match author.and_then(|author| author.attach_user(command)) {
+            Some(payload) => (EntryKind::USER_COMMAND, payload),
+            None => (kind, command),
         };
+        Proposal { kind, payload, executed_at: None }
+    }
+}
+
+impl Driver {
+    /// The rules for a run whose frames have this total size.
+    pub(super) fn run_rules(&mut self, client: ClientId, frame_bytes: u64) -> RunRules {
+        let Driver { consensus, clients, replica, access, .. } = self;
+        RunRules {
+            client,
+            author: access.run_author(consensus, clients, replica, client),
+            feature_level: replica.common_state().feature_level(),
+            has_capacity: matches!(
+                self.has_capacity_for(frame_bytes * MEMORY_PER_FRAME_BYTE),
+                Ok(true)
+            ),
+        }
+    }
+
+    /// Applies the admission rules, whose order determines which rejection a client gets. For a write
+    /// that has waited, `applied_before` is the applied index at its arrival.
+    #[inline(always)]
+    pub(super) fn check_write(
+        &mut self,
+        rules: &mut RunRules,
+        command: Command<'_>,
+        applied_before: Option<Index>,
+    ) -> Result<Verdict, RequestError> {
+        if let Some(author) = rules.author.as_mut().map_err(|error| error.clone())? {
+            author.authorize(command.bytes, command.session_name(), self.replica.machine())?;
+        }
+        if let Some(write) = rules.write_id(command)
+            && let Some(verdict) = self.find_earlier_attempt(write, applied_before)
+        {
+            return Ok(verdict);
+        }
+        let Driver { consensus, replica, .. } = self;
+        let (kind, required_level) = replica.classify_command(consensus.limits(), command.bytes)?;
+        if !rules.has_capacity {
+            self.check_capacity(command.bytes)?;
+        }
+        let Driver { consensus, clients, replica, members, .. } = self;
+        if required_level > rules.feature_level {
+            members.check_feature_level(consensus, replica, required_level)?;
+        }
+        if kind == EntryKind::PERMISSIONS {
+            authorize_enabling(consensus, clients, replica, rules.client, command.bytes)?;
+        }
+        let needs_execution = replica.needs_execution(command.bytes);
+        Ok(if needs_execution { Verdict::Execute } else { Verdict::Append(kind) })
+    }
+
+    #[inline(always)]
+    fn find_earlier_attempt(
+        &mut self,
+        write: WriteId<'_>,
+        applied_before: Option<Index>,
+    ) -> Option<Verdict> {
+        let Driver { consensus, replica, flow, .. } = self;
+        let term = consensus.leader_term()?;
+        if let Some(before) = applied_before.filter(|index| *index < replica.applied_index())
+            && let Some((entry, _)) =
+                replica.common_state().cached_response(&write.session, write.user)
+            && entry.index > before
+        {
+            return Some(Verdict::Repeat);
+        }
+        let index = flow.find_earlier_attempt(replica, write)?;
+        Some(Verdict::Join(LogId::new(term, index)))
+    }
+
+    /// Whether any command may add this much memory. Fails if the node takes no write at all.
+    fn has_capacity_for(&self, memory_bytes: u64) -> Result<bool, RequestError> {
+        let Driver { consensus, clients, log, replica, snapshots, execution, capacity, .. } = self;
         if consensus.is_stopping() {
             return Err(RequestError::Stopping);
         }
-        if consensus.is_leader() {
-            capacity.check_log_space(consensus, log, snapshots)?;
-            let reply_bytes = held_reply_bytes(clients, replica, &self.execution);
-            let extra_memory = reply_bytes as u64 + run_memory;
-            if !capacity.has_spare_capacity(consensus, log, replica, snapshots, extra_memory) {
-                let Writes::One(_, command) = writes else { return Ok(Admission::Defer) };
-                capacity.check_growth(consensus, log, replica, snapshots, reply_bytes, command)?;
-            }
+        if !consensus.is_leader() {
+            return Ok(true);
         }
-        self.members.check_feature_level(consensus, replica, required_level)?;
-        Ok(match writes {
-            Writes::One(_, command) if replica.needs_execution(command) => Admission::Execute,
-            _ => Admission::Append(kind),
-        })
+        capacity.check_log_space(consensus, log, snapshots)?;
+        let extra_memory = held_reply_bytes(clients, replica, execution) as u64 + memory_bytes;
+        Ok(capacity.has_spare_capacity(consensus, log, replica, snapshots, extra_memory))
+    }
+
+    fn check_capacity(&self, command: &[u8]) -> Result<(), RequestError> {
+        let Driver { consensus, clients, log, replica, snapshots, execution, capacity, .. } = self;
+        if self.has_capacity_for(0)? {
+            return Ok(());
+        }
+        let reply_bytes = held_reply_bytes(clients, replica, execution);
+        capacity.check_growth(consensus, log, replica, snapshots, reply_bytes, command)
     }
 }

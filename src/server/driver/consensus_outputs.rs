@@ -5,43 +5,52 @@
 //! output's `token` identifies the request that caused it.
 
 use raft_consensus::{Event, Output, RaftError, RequestToken};
+use raft_model::{Configuration, EntryHeader};
 use raft_wire::ReplyBody;
 
 use super::Driver;
 use super::clients::RequestError;
-use super::consensus::{NodeEvent, TokenKind};
+use super::consensus::{NodeEvent, TokenKind, Waiter};
 use super::log::{DiskRead, ReadRequester, ReadSource, ReplicateRequest};
 
 impl Driver {
     /// Processes all pending outputs of the core, and then handles any leadership change.
     pub(super) fn process_consensus_outputs(&mut self) {
         while let Some(output) = self.consensus.poll_raft() {
-            // Consecutive proposals form one batch. Sealing closes that batch, and makes its
-            // entries visible to the handlers of other outputs.
-            if !matches!(output, Output::Proposed { .. }) {
-                self.log.seal();
-            }
-            self.access.audit_consensus_output(self.consensus.outbox(), &output);
-            self.dispatch_output(output);
+            self.process_output(output);
         }
         self.snapshots.drop_uninstalled(self.consensus.outbox());
         self.log.seal();
         self.handle_leadership_change();
     }
 
+    /// Processes the outputs that a leader's new entries must not overtake.
+    #[inline]
+    pub(super) fn prepare_to_append(&mut self) {
+        while self.consensus.raft().leadership_term().is_some()
+            && let Some(output) = self.consensus.pop_queued_output()
+        {
+            self.process_output(output);
+        }
+    }
+
+    fn process_output(&mut self, output: Output) {
+        // Consecutive entries form one batch. Sealing closes that batch, and makes its entries
+        // visible to the handlers of other outputs.
+        if !matches!(output, Output::Proposed { .. }) {
+            self.log.seal();
+        }
+        self.access.audit_consensus_output(self.consensus.outbox(), &output);
+        self.dispatch_output(output);
+    }
+
     fn dispatch_output(&mut self, output: Output) {
         let Driver { consensus, clients, log, replica, access, members, snapshots, .. } = self;
         match output {
             Output::Proposed { token, header, configuration } => {
-                match token.map(TokenKind::from_token) {
-                    Some(TokenKind::Proposal(id)) => self.append_proposal(id, header),
-                    Some(TokenKind::MembershipChange(id)) => {
-                        let waiter = members.on_change_accepted(id);
-                        self.append_consensus_entry(waiter, header, configuration.as_deref());
-                    }
-                    None => self.append_consensus_entry(None, header, configuration.as_deref()),
-                    Some(other) => unreachable!("{other:?} can't produce a log entry"),
-                }
+                let id = token.map(|it| TokenKind::expect_id(it, TokenKind::MembershipChange));
+                let waiter = id.and_then(|id| members.on_change_accepted(id));
+                self.append_consensus_entry(waiter, header, configuration.as_deref());
             }
             Output::ExtendLog { last_kept, batch } => {
                 access.truncate_and_append(last_kept, &batch);
@@ -109,10 +118,27 @@ impl Driver {
         }
     }
 
+    /// Appends an entry that the core has created: a configuration, or a no-op.
+    fn append_consensus_entry(
+        &mut self,
+        waiter: Option<Waiter>,
+        header: EntryHeader,
+        configuration: Option<&Configuration>,
+    ) {
+        let mut payload = Vec::new();
+        if let Some(configuration) = configuration {
+            configuration.encode(&mut payload);
+        }
+        self.access.truncate(header.id.index.previous());
+        self.log.append_from_core(self.consensus.now(), header, &payload);
+        if let Some(waiter) = waiter {
+            self.replica.register_waiter(header.id, waiter);
+        }
+    }
+
     fn on_rejected(&mut self, token: RequestToken, reason: RaftError) {
         let Driver { consensus, clients, replica, members, .. } = self;
         match TokenKind::from_token(token) {
-            TokenKind::Proposal(id) => self.on_proposal_rejected(id, reason),
             TokenKind::Read(group_id) => {
                 replica.reject_reads(
                     clients,

@@ -142,7 +142,7 @@ impl Driver {
     fn renew_leases(&mut self) -> bool {
         let follows_leader = self.members.followed_leader().is_some();
         let can_propose = self.can_propose();
-        self.replica.renew_leases(&mut self.consensus, follows_leader, can_propose)
+        self.replica.renew_leases(&mut self.consensus, &mut self.log, follows_leader, can_propose)
     }
 
     fn serve_reads(&mut self) -> bool {
@@ -189,9 +189,11 @@ impl Driver {
     /// Runs after an iteration's inputs, and before its pipeline stages.
     pub(super) fn tick(&mut self) {
         self.budget = IterationBudget::FULL;
-        // Keepalives queue up behind a long script, and that must not make their leases expire.
-        let is_blocked = self.execution.proposals_blocked_for(self.consensus.now())
-            > self.consensus.election_timeout();
+        // Keepalives queue up behind a long script or a stalled log, and that must not make their
+        // leases expire.
+        let is_blocked = self.flow.is_stalled()
+            || self.execution.proposals_blocked_for(self.consensus.now())
+                > self.consensus.election_timeout();
         self.consensus.set_writes_blocked(is_blocked);
         self.consensus.handle(Input::Tick);
         self.replica.confirm_commit(&mut self.consensus);
@@ -199,18 +201,27 @@ impl Driver {
         self.tick_streams();
         self.check_resources();
         self.access.flush_throttled_rejections(&mut self.consensus);
-        self.members.reconcile_if_due(&mut self.consensus, &self.replica);
+        self.reconcile_members();
         self.continue_shutdown();
         self.members.check_preferred_leader(&mut self.consensus);
         self.replica.report_replay(self.consensus.outbox());
         self.replica.report_replayed_checkpoint(&mut self.consensus);
         if self.can_propose() {
+            self.prepare_to_append();
             let is_snapshot_due =
                 self.snapshots.schedule().is_due(self.consensus.raft().log_time());
-            self.replica.propose_checkpoint(&mut self.consensus, &self.log, is_snapshot_due);
+            self.replica.propose_checkpoint(&mut self.consensus, &mut self.log, is_snapshot_due);
             if self.capacity.check_log_space(&self.consensus, &self.log, &self.snapshots).is_ok() {
                 self.replica.record_idle_time(&mut self.consensus);
             }
+        }
+    }
+
+    fn reconcile_members(&mut self) {
+        if self.members.take_due_reconciliation(&self.consensus) {
+            self.members.reconcile_configuration(&mut self.consensus);
+            self.prepare_to_append();
+            self.members.raise_feature_level(&mut self.consensus, &mut self.log, &self.replica);
         }
     }
 

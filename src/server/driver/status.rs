@@ -257,9 +257,7 @@ impl Driver {
     pub fn pending_work(&self) -> PendingWork {
         PendingWork {
             entry_bytes: self.log.cache().bytes(),
-            proposal_count: self.consensus.pending_proposal_count()
-                + self.replica.pending_write_count()
-                + self.flow.waiting_write_count(),
+            proposal_count: self.replica.pending_write_count() + self.flow.waiting_write_count(),
             read_count: self.replica.pending_read_count(),
             query_bytes: self.replica.query_bytes(&self.clients),
         }

@@ -97,9 +97,11 @@ impl Driver {
             return self.on_machine_job_done(report);
         }
         self.capacity.measure_interpreter(&self.replica);
+        self.prepare_to_append();
         self.execution.on_job_done(
             &mut self.consensus,
             &mut self.clients,
+            &mut self.log,
             &mut self.replica,
             &mut self.flow,
             report,

@@ -1,118 +1,28 @@
-//! The write path from admission to the log append. It continues in `apply.rs`.
+//! The path of a write from its arrival to the log. It continues in `apply.rs`.
 //!
-//! `start_write` proposes an admitted command to the Raft core. The core's decision then leads to
-//! `append_proposal` or `on_proposal_rejected`. A `Waiter` identifies the client request that awaits
-//! the result. The fast path bypasses these steps.
+//! A write waits in the queue of the `flow` component until the log has room. It is checked
+//! (`admission.rs`) against the log at that time, and also before a wait. A run of writes comes from
+//! a client's receive buffer or from the queue, or is a single request.
 
 use bytes::Bytes;
 use raft_consensus::RaftError;
-use raft_model::{Configuration, EntryHeader, EntryKind, LogTime, Time};
+use raft_model::{EntryKind, Time};
 use raft_state::machine::custom::split_term_fence;
-use raft_wire::FrameReader;
+use raft_wire::{FrameReader, RejectionCode};
 
 use super::Driver;
-use super::access::RunAuthor;
-use super::admission::{Admission, Writes};
+use super::admission::{Command, RunRules, Verdict};
 use super::clients::RequestError;
-use super::consensus::{ClientId, Proposal, RaftHandle, Waiter};
-use super::flow::{Lane, Load, RunAppender, RunRules};
+use super::consensus::{ClientId, RaftHandle, Waiter};
+use super::flow::{Lane, Load, Quota, Run, WaitingWrite};
 
-impl Driver {
-    /// Proposes a command, or queues it for the executor thread, which turns it into an entry; see
-    /// `execution`.
-    pub(super) fn start_write(
-        &mut self,
-        waiter: Waiter,
-        command: Bytes,
-    ) -> Result<(), RequestError> {
-        match self.admit(Writes::One(waiter.client, &command))? {
-            Admission::Append(kind) => self.propose_write(waiter, kind, command),
-            Admission::Execute => {
-                self.execution.queue_write(waiter, command);
-                Ok(())
-            }
-            Admission::Defer => unreachable!("only a run is deferred"),
-        }
-    }
+const ROOM_FOR_REJECTED_WRITES: Load = Load { bytes: 4 << 20, entries: u64::MAX };
 
-    fn propose_write(
-        &mut self,
-        waiter: Waiter,
-        kind: EntryKind,
-        command: Bytes,
-    ) -> Result<(), RequestError> {
-        let Driver { consensus, clients, replica, access, flow, .. } = self;
-        let (kind, payload) = if kind == EntryKind::PERMISSIONS {
-            access.admit_permission_change(consensus, clients, replica, waiter.client, &command)?;
-            (kind, command)
-        } else {
-            access.prepare_entry(consensus, clients, replica, waiter.client, command)?
-        };
-        let proposal = Proposal { waiter: Some(waiter), payload, executed_at: None };
-        flow.propose(consensus, replica, kind, proposal);
-        Ok(())
-    }
-
-    /// Appends a proposal to which the core has assigned a log position. Its client then waits
-    /// until the entry is applied.
-    pub(super) fn append_proposal(&mut self, proposal_id: u64, header: EntryHeader) {
-        let Proposal { waiter, payload, executed_at } = self.consensus.take_proposal(proposal_id);
-        self.append_entry(header, executed_at, &payload);
-        let Some(mut waiter) = waiter else { return };
-        if executed_at.is_some() {
-            // The executor ran this write. That may have used up the request's timeout, so restart
-            // the timeout for the commit.
-            waiter.deadline = self.consensus.now() + waiter.deadline.since(waiter.received_at);
-        }
-        self.replica.register_waiter(header.id, waiter);
-    }
-
-    /// Appends an entry that the core has created itself: a configuration, or the no-op that starts
-    /// a term.
-    pub(super) fn append_consensus_entry(
-        &mut self,
-        waiter: Option<Waiter>,
-        header: EntryHeader,
-        configuration: Option<&Configuration>,
-    ) {
-        let mut payload = Vec::new();
-        if let Some(configuration) = configuration {
-            configuration.encode(&mut payload);
-        }
-        self.append_entry(header, None, &payload);
-        if let Some(waiter) = waiter {
-            self.replica.register_waiter(header.id, waiter);
-        }
-    }
-
-    #[inline(always)]
-    fn append_entry(&mut self, header: EntryHeader, executed_at: Option<LogTime>, payload: &[u8]) {
-        self.access.append(header, payload);
-        self.log.append(self.consensus.now(), header, executed_at, payload);
-    }
-
-    pub(super) fn on_proposal_rejected(&mut self, proposal_id: u64, reason: RaftError) {
-        let proposal = self.consensus.take_proposal(proposal_id);
-        if let Some(Waiter { client, request_id, .. }) = proposal.waiter {
-            self.access.on_proposal_rejected(&proposal.payload);
-            self.clients.reject(
-                client,
-                request_id,
-                &RequestError::from_raft_error(reason, &self.consensus),
-            );
-        } else {
-            // The proposal was a checkpoint or a feature level change, both of which are retried
-            // later. The node proposes its other internal entries only when they will be accepted.
-            self.replica.abandon_checkpoint(self.consensus.now());
-            self.members.schedule_reconcile_later(self.consensus.now());
-        }
-    }
-}
-
-/// The fast path; see `flow/runs.rs`.
+/// Writes that have just arrived.
 impl Driver {
     /// Takes up to `max_count` writes from the front of `reader`, and returns their number. The
-    /// effect is the same as that of one [`DriverInput::Request`](super::DriverInput) for each.
+    /// effect is the same as that of one [`DriverInput::Request`](super::DriverInput) for each. The
+    /// run ends before a write that doesn't simply become an entry.
     pub fn append_buffered_writes(
         &mut self,
         now: Time,
@@ -121,51 +31,265 @@ impl Driver {
         max_count: usize,
     ) -> usize {
         self.consensus.advance_clock(now);
-        if reader.peek_short_write().is_none_or(|command| self.replica.needs_execution(command)) {
+        if reader.peek_short_write().is_none_or(|command| self.replica.needs_execution(command))
+            || !self.consensus.is_leader()
+            || self.flow.awaits_retry(client)
+        {
             return 0;
         }
-        let Some(rules) = self.admit_run(client, reader.pending_bytes() as u64) else { return 0 };
+        self.prepare_to_append();
+        let rules = self.run_rules(client, reader.pending_bytes() as u64);
         let max_count = max_count.min(self.clients.request_allowance(client));
-        let count = if self.is_turn_of(client, Lane::Direct) {
-            let max_size = Load { bytes: u64::MAX, entries: max_count as u64 };
-            let Some(run) = self.start_run(rules, max_size) else { return 0 };
-            let size = run.append_buffered(reader);
-            self.flow.on_run_appended(&self.consensus, size, self.consensus.now());
-            size.entries as usize
+        let room = self.room_for_new_writes(Lane::Direct);
+        let count = if room.is_zero() {
+            self.enqueue_from(reader, client, rules, max_count)
         } else {
-            self.flow.enqueue_run(&self.replica, rules, reader, max_count)
+            let room = room.min(Load { entries: max_count as u64, ..Load::UNLIMITED });
+            self.append_from(reader, client, rules, room)
         };
         self.clients.record_requests(client, count);
         count
     }
 
-    /// Appends the waiting writes that make up a client's turn. Returns whether there were any.
-    pub(super) fn append_waiting_run(&mut self, client: ClientId) -> bool {
-        let Some((max_size, received_at)) = self.flow.next_run(client) else { return false };
-        let Some(rules) = self.admit_run(client, max_size.bytes) else { return false };
-        let Some(run) = self.start_run(rules, max_size) else { return false };
-        let size = run.append_waiting();
-        self.flow.on_run_appended(&self.consensus, size, received_at);
-        size.entries > 0
+    fn append_from(
+        &mut self,
+        reader: &mut FrameReader,
+        client: ClientId,
+        mut rules: RunRules,
+        room: Load,
+    ) -> usize {
+        let (now, limits) = (self.consensus.now(), *self.consensus.limits());
+        let mut run = Run::new(&mut self.consensus, room, now);
+        reader.consume_writes(|write| {
+            let command = Command::new(write.command);
+            let waiter = Waiter::new(client, write.id, write.timeout_ms, now, &limits);
+            run.has_room_for(command.bytes)
+                && self.becomes_entry(&mut rules, command)
+                && self.append(&mut run, &mut rules, waiter, EntryKind::COMMAND, command).is_ok()
+        });
+        self.flow.finish_run(&self.consensus, run)
     }
 
-    fn admit_run(&mut self, client: ClientId, frame_bytes: u64) -> Option<RunRules> {
-        if !self.consensus.is_leader()
-            || !matches!(self.admit(Writes::Run { frame_bytes }), Ok(Admission::Append(_)))
-        {
-            return None;
+    fn enqueue_from(
+        &mut self,
+        reader: &mut FrameReader,
+        client: ClientId,
+        mut rules: RunRules,
+        max_count: usize,
+    ) -> usize {
+        let (now, limits) = (self.consensus.now(), *self.consensus.limits());
+        let max_count = max_count.min(self.flow.run_allowance(reader.pending_bytes()));
+        let mut writes = Vec::new();
+        reader.consume_writes(|write| {
+            let is_taken = writes.len() < max_count
+                && self.becomes_entry(&mut rules, Command::new(write.command));
+            if is_taken {
+                let waiter = Waiter::new(client, write.id, write.timeout_ms, now, &limits);
+                let command = Bytes::copy_from_slice(write.command);
+                writes.push(WaitingWrite::new(waiter, command, self.replica.applied_index()));
+            }
+            is_taken
+        });
+        let count = writes.len();
+        self.flow.enqueue_run(writes, reader.pending_bytes() > 0);
+        count
+    }
+
+    #[inline(always)]
+    fn becomes_entry(&mut self, rules: &mut RunRules, command: Command<'_>) -> bool {
+        matches!(self.check_write(rules, command, None), Ok(Verdict::Append(EntryKind::COMMAND)))
+    }
+
+    /// Admits a single write, or lets it wait for its turn.
+    pub(super) fn handle_write(
+        &mut self,
+        waiter: Waiter,
+        bytes: Bytes,
+    ) -> Result<(), RequestError> {
+        self.prepare_to_append();
+        let lane = if self.replica.needs_execution(&bytes) { Lane::Executor } else { Lane::Direct };
+        let (mut rules, command) = (self.run_rules(waiter.client, 0), Command::new(&bytes));
+        let verdict = self.check_write(&mut rules, command, None);
+        let is_retry = matches!(verdict, Ok(Verdict::Join(_)));
+        // A session must outlast the shortage for which the writes before its renewal were rejected.
+        if !is_retry && !command.is_renewal() {
+            self.flow.check_order(lane, &waiter)?;
         }
-        let Driver { consensus, clients, replica, access, .. } = self;
-        let author = access.entry_author(clients, replica, client).map(RunAuthor::new);
-        Some(RunRules::new(consensus, replica, client, author))
+        let room = self.room_for_new_writes(lane);
+        let mut run = Run::new(&mut self.consensus, room, waiter.received_at);
+        // A write that would only be rejected needn't wait, unless the reason is about to pass.
+        let may_pass = self.execution.blocks_proposals() || self.is_changing_permissions();
+        let result = match verdict {
+            Ok(verdict) if is_retry || run.has_room_for(&bytes) => {
+                self.start_write(&mut run, &mut rules, waiter, &bytes, verdict)
+            }
+            Err(error) if !may_pass || run.has_room_for(&bytes) => Err(error),
+            _ => {
+                let applied = self.replica.applied_index();
+                self.flow.enqueue(lane, WaitingWrite::new(waiter, bytes, applied))
+            }
+        };
+        self.flow.finish_run(&self.consensus, run);
+        if result.as_ref().is_err_and(|error| is_retried_in_order(lane, error)) {
+            self.flow.keep_order_after(self.consensus.now(), &waiter);
+        }
+        result
+    }
+}
+
+/// Writes that have waited.
+impl Driver {
+    /// Admits waiting writes while the log has room. Returns whether any left the queue.
+    pub(super) fn admit_waiting_writes(&mut self) -> bool {
+        self.flow.observe_log(&mut self.consensus, &self.replica);
+        let waiting_count = self.flow.waiting_write_count();
+        while self.flow.waiting_write_count() > 0
+            && !self.is_changing_permissions()
+            && let Some((client, lane, quota)) = self.next_turn()
+            && self.serve_turn(client, lane, quota)
+        {}
+        self.flow.waiting_write_count() < waiting_count
     }
 
-    fn start_run(&mut self, rules: RunRules, max_size: Load) -> Option<RunAppender<'_>> {
-        let max_size =
-            max_size.min(self.flow.room().saturating_sub(self.execution.queued_writes()));
-        let Driver { consensus, log, replica, access, flow, .. } = self;
-        RunAppender::new(consensus, log, replica, access, flow, rules, max_size)
+    /// The client whose writes are next in fair order, among the lanes that have room.
+    fn next_turn(&self) -> Option<(ClientId, Lane, Quota)> {
+        let has_room = |lane, quota| !self.room(lane, quota).is_zero();
+        let open_lanes = Lane::ALL.into_iter().filter(|lane| has_room(*lane, Quota::Window));
+        if let Some((lane, write)) = self.flow.next_waiting(open_lanes) {
+            return Some((write.waiter.client, lane, Quota::Window));
+        }
+        Lane::ALL.into_iter().find_map(|lane| {
+            let client = self.flow.next_if_small(lane)?;
+            has_room(lane, Quota::Headroom).then_some((client, lane, Quota::Headroom))
+        })
     }
+
+    /// Admits the writes that make up a client's turn. Returns whether the log had room for any.
+    fn serve_turn(&mut self, client: ClientId, lane: Lane, quota: Quota) -> bool {
+        self.prepare_to_append();
+        let (turn, writes) = self.flow.start_turn(client, lane);
+        let (mut rules, room) = (self.run_rules(client, turn.bytes), self.room(lane, quota));
+        let mut run = Run::new(&mut self.consensus, room, writes[0].waiter.received_at);
+        run.quota = quota;
+        let (mut served_count, mut to_retry) = (0, None);
+        for write in writes.iter().take(turn.entries as usize) {
+            let WaitingWrite { waiter, ref command, applied_before, .. } = *write;
+            if to_retry.is_some() || !run.has_room_for(command) {
+                break;
+            }
+            served_count += 1;
+            let result = self
+                .check_write(&mut rules, Command::new(command), Some(applied_before))
+                .and_then(|it| self.start_write(&mut run, &mut rules, waiter, command, it));
+            if let Err(error) = result {
+                self.clients.reject(client, waiter.request_id, &error);
+                to_retry = is_retried_in_order(lane, &error).then_some(waiter);
+            }
+        }
+        self.flow.finish_run(&self.consensus, run);
+        self.flow.finish_turn(client, lane, writes, served_count);
+        if let Some(waiter) = to_retry {
+            self.flow.keep_order_after(self.consensus.now(), &waiter);
+            self.flow.shed_waiting(self.consensus.now(), &mut self.clients, client);
+        }
+        served_count > 0
+    }
+
+    /// Whether this leader would reject a write until it has applied a change of users or roles. A
+    /// waiting write would lose its turn.
+    fn is_changing_permissions(&self) -> bool {
+        self.consensus.is_active_leader()
+            && self.access.has_unapplied_changes(self.replica.applied_index())
+    }
+}
+
+/// The steps that all writes share.
+impl Driver {
+    /// A new write may pass no waiting one.
+    fn room_for_new_writes(&self, lane: Lane) -> Load {
+        if self.flow.has_waiting(lane) { Load::default() } else { self.room(lane, Quota::Window) }
+    }
+
+    /// How much the log takes from a lane now.
+    fn room(&self, lane: Lane, quota: Quota) -> Load {
+        let Driver { consensus, replica, flow, execution, .. } = self;
+        let is_job_full =
+            || !execution.can_take_write(replica.applied_index(), flow.unapplied_bytes());
+        // A running executor job may depend on the current end of the log.
+        if execution.blocks_proposals() || (lane == Lane::Executor && is_job_full()) {
+            return Load::default();
+        }
+        let will_reject = consensus.is_stopping()
+            || consensus.raft().proposal_error(0).is_some_and(|error| error != RaftError::Busy);
+        // A write that will be rejected needs no room in the log, but may wait for the executor.
+        if will_reject {
+            return ROOM_FOR_REJECTED_WRITES.saturating_sub(execution.queued_writes());
+        }
+        flow.room(lane, quota, execution.queued_writes())
+    }
+
+    #[inline(always)]
+    fn start_write(
+        &mut self,
+        run: &mut Run,
+        rules: &mut RunRules,
+        waiter: Waiter,
+        bytes: &Bytes,
+        verdict: Verdict,
+    ) -> Result<(), RequestError> {
+        match verdict {
+            Verdict::Append(kind) => {
+                let result = self.append(run, rules, waiter, kind, Command::new(bytes));
+                result.map_err(|error| RequestError::from_raft_error(error, &self.consensus))?;
+            }
+            Verdict::Execute => self.execution.queue_write(waiter, bytes.clone(), run.quota),
+            Verdict::Join(entry) => self.flow.join(entry, waiter),
+            Verdict::Repeat => {
+                let write = rules.write_id(Command::new(bytes)).expect("a retry has a number");
+                let cached =
+                    self.replica.common_state().cached_response(&write.session, write.user);
+                let (entry, response) = cached.expect("the response was just found");
+                self.clients.complete_write(self.consensus.now(), waiter, entry, response);
+                self.clients.finish_write_replies();
+            }
+        }
+        Ok(())
+    }
+
+    /// Appends the entry of an accepted command. Its client then waits until the entry is applied.
+    #[inline(always)]
+    fn append(
+        &mut self,
+        run: &mut Run,
+        rules: &mut RunRules,
+        waiter: Waiter,
+        kind: EntryKind,
+        command: Command<'_>,
+    ) -> Result<(), RaftError> {
+        let Driver { consensus, clients, log, replica, access, flow, .. } = self;
+        let proposal = rules.proposal(kind, command.bytes);
+        let index = run.append(consensus, log, replica, proposal, waiter)?.index;
+        flow.on_write_appended(replica, rules.write_id(command), index);
+        if kind == EntryKind::PERMISSIONS {
+            let outbox = consensus.outbox();
+            access.on_change_appended(
+                outbox,
+                clients,
+                replica,
+                waiter.client,
+                index,
+                command.bytes,
+            );
+            // The run's rules no longer hold.
+            run.close();
+        }
+        Ok(())
+    }
+}
+
+/// Whether the client will retry a write, and expects that its later writes don't pass it.
+fn is_retried_in_order(lane: Lane, error: &RequestError) -> bool {
+    lane.is_ordered() && error.code() == RejectionCode::Busy
 }
 
 /// Checks and unwraps a command that may only be appended in a specific term. It can't wait into a

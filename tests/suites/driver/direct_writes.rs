@@ -109,7 +109,7 @@ fn admitted_count(spec: ClusterSpec, uses_direct_path: bool) -> u64 {
 }
 
 #[test]
-fn runs_admit_as_many_writes_as_the_general_path() {
+fn runs_admit_as_many_writes_as_single_requests() {
     let near_memory_limit =
         ClusterSpec { max_memory: Some((24 << 20) + 100_000), ..ClusterSpec::default() };
     let near_log_limit = ClusterSpec { max_unpersisted_bytes: 9000, ..ClusterSpec::default() };

@@ -30,6 +30,9 @@ fn leader_with_full_disk_rejects_writes_and_transfers_leadership() {
         cluster.leader().is_some_and(|leader| leader != old_leader)
     });
     assert_eq!(cluster.wait_for_outcome(first_put), "done", "the followers had stored the write");
+    cluster.run_until("the old leader knows the new one", |cluster| {
+        cluster.node(old_leader).driver.raft().term_and_leader().1.is_some()
+    });
     assert_eq!(cluster.write(old_leader, "k", "w"), "not_leader", "the new leader has space");
     let term = cluster.node(old_leader).driver.raft().term_and_leader().0;
     let new_leader = cluster.leader().unwrap();

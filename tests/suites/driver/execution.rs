@@ -102,7 +102,7 @@ pub(super) fn call(cluster: &mut Cluster, node_id: u16, body: RequestBody) -> Re
 }
 
 /// Sends a request, and leaves its job unfinished.
-fn start_stalled_job(cluster: &mut Cluster, leader: u16, body: RequestBody) -> u64 {
+pub(super) fn start_stalled_job(cluster: &mut Cluster, leader: u16, body: RequestBody) -> u64 {
     cluster.stalled_executors.insert(leader);
     let request = cluster.send(leader, 0, body);
     cluster.run_until("a job", |cluster| cluster.node(leader).executor_job.is_some());

@@ -295,6 +295,12 @@ fn values_overwritten_during_snapshot_count_twice() {
     assert!(first_rejected.is_some_and(|index| index > 10), "{first_rejected:?}");
     // A write that needs no memory doesn't overtake the retry, which may come within a second.
     assert_eq!(cluster.write(leader, "k31", ""), "busy");
+    // A session must not expire meanwhile.
+    let id = SessionId { name: b"lock", opened_at: LogTime(5) };
+    assert_eq!(
+        cluster.request(leader, command(Command::OpenSession { id, timeout: None })),
+        "done"
+    );
     cluster.run_ms(1000);
     assert_eq!(cluster.node(leader).driver.metrics().shed_writes, 0);
     delete(&mut cluster, leader, "k0");

@@ -7,12 +7,14 @@ use std::time::Duration;
 use raft_model::events::OverloadedResource;
 use raft_model::{Index, LogTime, Time};
 use raft_server::driver::{ClientId, ClientIdentity, DriverInput, MachineType, NodeEvent};
-use raft_state::kv::{Command, Operation, PermissionChange, Response, SessionHeader, SessionId};
+use raft_state::kv::{
+    Command, ExpiryPolicy, Operation, PermissionChange, Response, SessionHeader, SessionId,
+};
 use raft_wire::{Consistency, ReplyBody, Request, RequestBody};
 
 use super::access::{ALICE, ROOT, cluster_with_auth};
 use super::cluster::{CLIENT, Cluster, ClusterSpec};
-use super::execution::redis_write;
+use super::execution::{redis_read, redis_write, start_stalled_job};
 use super::permissions::{command, permission_request, token, write};
 use crate::machine_wrapper::{self, NotesMachine};
 
@@ -22,6 +24,9 @@ const OTHER: ClientId = ClientId(10);
 /// second.
 const SYNC_MS: u32 = 20;
 const LARGE: usize = 100_000;
+
+/// Too large for the headroom of the window.
+const MEDIUM: usize = 2000;
 
 fn put(key: &str, value_bytes: usize) -> RequestBody {
     write(Operation::Put { key: key.as_bytes(), value: &vec![b'v'; value_bytes] })
@@ -231,11 +236,11 @@ fn waiting_writes_are_bounded_and_leave_room_for_small_ones() {
 
 #[test]
 fn waiting_write_is_dropped_only_if_its_client_has_given_up() {
-    for (waited_ms, expected) in [(1, "v"), (500, "absent")] {
+    for (waited_ms, expected) in [(1, &*"v".repeat(MEDIUM)), (500, "absent")] {
         let (mut cluster, leader) = start_cluster();
         stall_followers(&mut cluster, leader);
         cluster.send(leader, 0, put("large", 300_000));
-        cluster.send_as(OTHER, leader, 0, put("k", 1));
+        cluster.send_as(OTHER, leader, 0, put("k", MEDIUM));
         cluster.run_ms(waited_ms);
         cluster.disconnect_client(leader, OTHER);
         cluster.stalled_log_threads.clear();
@@ -249,14 +254,14 @@ fn deposed_leader_rejects_waiting_writes_but_not_joined_retries() {
     let (mut cluster, leader) = start_cluster();
     cluster.isolate(leader);
     let [first, retry] = [(); 2].map(|()| cluster.send(leader, 0, numbered_put(5, 1, 300_000)));
-    let waiting = cluster.send(leader, 0, put("k", 1));
+    let waiting = cluster.send(leader, 0, put("k", MEDIUM));
     let outcomes = [first, retry, waiting].map(|id| cluster.wait_for_outcome(id));
     assert_eq!(outcomes, ["unknown", "unknown", "no_leader"]);
 }
 
 #[test]
 fn retry_joins_the_entry_of_its_earlier_attempt() {
-    // The short write takes the fast path, and the longest fills the window.
+    // The short write comes straight from the receive buffer, and the longest fills the window.
     for value_bytes in [1, 10_000, 300_000] {
         let (mut cluster, leader) = start_cluster();
         stall_followers(&mut cluster, leader);
@@ -339,7 +344,7 @@ fn client_is_served_again_after_a_long_stall() {
     let (mut cluster, leader) = start_cluster();
     stall_followers(&mut cluster, leader);
     cluster.send_as(OTHER, leader, 0, put("large", 300_000));
-    let shed = cluster.send(leader, 1000, put("k", 1));
+    let shed = cluster.send(leader, 1000, put("k", MEDIUM));
     cluster.run_ms(3000);
     assert_eq!(cluster.wait_for_outcome(shed), "busy");
     cluster.stalled_log_threads.clear();
@@ -397,4 +402,52 @@ fn rejections_of_a_long_pipeline_are_short() {
         other => panic!("{other:?}"),
     });
     assert!(first.contains("nothing was written") && last == "overloaded", "{first}, {last}");
+}
+
+#[test]
+fn session_outlasts_a_stall_of_the_followers_disks() {
+    let (mut cluster, leader) = start_cluster();
+    let renewal = |cluster: &mut Cluster| {
+        let open =
+            Command::OpenSession { id: session_id(5), timeout: Some(Duration::from_secs(3)) };
+        cluster.send(leader, 1000, command(open))
+    };
+    let opening = renewal(&mut cluster);
+    assert_eq!(cluster.wait_for_outcome(opening), "done");
+    let put = Operation::PutFor { key: b"lock", value: b"held", lifetime: ExpiryPolicy::Session };
+    let session = Some(SessionHeader { id: session_id(5), number: 1, lowest: 1 });
+    assert_eq!(
+        cluster.request(leader, command(Command::Change { session, operation: put })),
+        "done"
+    );
+    stall_followers(&mut cluster, leader);
+    for _ in 0..8 {
+        cluster.run_ms(1000);
+        renewal(&mut cluster);
+    }
+    cluster.stalled_log_threads.clear();
+    cluster.run_ms(100);
+    assert_eq!(cluster.read(leader, "lock", Consistency::Linearizable), "held");
+}
+
+#[test]
+fn write_that_waits_for_the_executor_does_not_block_direct_writes() {
+    let (mut cluster, leader) = start_cluster();
+    assert_eq!(cluster.request(leader, put("k", 50_000)), "done");
+    start_stalled_job(&mut cluster, leader, redis_read(&format!("MGET{}", " k".repeat(200))));
+    cluster.send_as(OTHER, leader, 0, redis_write(&format!("HSET h f {}", "v".repeat(900_000))));
+    assert_eq!(cluster.request(leader, put("k", MEDIUM)), "done");
+}
+
+#[test]
+fn lone_small_writes_do_not_starve_the_executor() {
+    let (mut cluster, leader) = start_cluster();
+    let (mut flood, mut bystander) = (Flood::new(3000, put("k", 1000)), Bystander::default());
+    let large = redis_write(&format!("HSET h f {}", "v".repeat(MEDIUM)));
+    for _ in 0..3000 / SYNC_MS {
+        flood.resend(&mut cluster, leader);
+        bystander.resend(&mut cluster, leader, &large);
+        run_one_slow_sync(&mut cluster);
+    }
+    assert!(bystander.longest_wait < Duration::from_secs(1), "{:?}", bystander.longest_wait);
 }

@@ -6,7 +6,7 @@
 //! store.
 
 use raft_consensus::{Output, RequestToken};
-use raft_model::{AuditActor, AuditKind, AuditRecord, MemberInfo, Time};
+use raft_model::{AuditActor, AuditKind, AuditRecord, Index, MemberInfo, Time};
 use raft_ops::daemon::AuditThrottle;
 use raft_state::machine::users::PermissionChange;
 
@@ -144,31 +144,25 @@ impl AccessControl {
 
 /// Changes to users, roles and membership.
 impl AccessControl {
-    /// Tracks a client's user or role change, which is submitted to the core with `token`.
-    pub(super) fn track_permission_change(
-        &mut self,
+    /// The audit event for a client's user or role change, if it needs one.
+    pub(super) fn describe_permission_change(
+        &self,
         clients: &Clients,
         replica: &Replica,
-        token: RequestToken,
         client: ClientId,
         command: &[u8],
-    ) {
-        let Ok(change) = PermissionChange::decode(command) else { return };
+    ) -> Option<AuditedChange> {
+        let change = PermissionChange::decode(command).ok()?;
         // Don't log a change that the state machine will reject. The leader can predict that,
         // because it has applied all earlier changes. That doesn't hold if it bypasses permission
         // checks, so it then logs every change.
         let may_take_effect =
             self.is_bypassed || replica.common_state().permissions().with_change(&change).is_ok();
-        if may_take_effect {
-            self.track_change(
-                clients,
-                replica,
-                token,
-                client,
-                ChangeSubject::Permissions,
-                describe_permission_change(&change),
-            );
-        }
+        may_take_effect.then(|| AuditedChange {
+            subject: ChangeSubject::Permissions,
+            actor: resolve_actor(replica, &clients.origin(client)),
+            description: describe_permission_change(&change),
+        })
     }
 
     /// Tracks a client's membership change, which is submitted to the core with `token`.
@@ -183,24 +177,12 @@ impl AccessControl {
     ) {
         let (_, configuration) = consensus.raft().configuration();
         let description = describe_membership_change(&configuration.target_members(), new_members);
-        self.track_change(clients, replica, token, client, ChangeSubject::Members, description);
-    }
-
-    fn track_change(
-        &mut self,
-        clients: &Clients,
-        replica: &Replica,
-        token: RequestToken,
-        client: ClientId,
-        subject: ChangeSubject,
-        description: String,
-    ) {
         let actor = resolve_actor(replica, &clients.origin(client));
-        self.audit.pending_changes.push((token, AuditedChange { subject, actor, description }));
+        let change = AuditedChange { subject: ChangeSubject::Members, actor, description };
+        self.audit.pending_changes.push((token, change));
     }
 
-    /// Logs a tracked change as soon as the core appends it. By the time it commits this node may
-    /// be down, and no other node knows the client.
+    /// Logs a tracked change if the core has appended it.
     pub(crate) fn audit_consensus_output(&mut self, outbox: &mut Outbox, output: &Output) {
         let (token, entry_index) = match output {
             Output::Proposed { token: Some(token), header, .. } => (token, Some(header.id.index)),
@@ -215,7 +197,14 @@ impl AccessControl {
             return;
         };
         let (_, change) = self.audit.pending_changes.remove(position);
-        let Some(index) = entry_index else { return };
+        if let Some(index) = entry_index {
+            self.log_change(outbox, index, change);
+        }
+    }
+
+    /// A change is logged as soon as it is appended. By the time it commits this node may be down,
+    /// and no other node knows the client.
+    pub(super) fn log_change(&mut self, outbox: &mut Outbox, index: Index, change: AuditedChange) {
         match change.subject {
             ChangeSubject::Members => self.audit.metrics.membership_changes += 1,
             ChangeSubject::Permissions => self.audit.metrics.permission_changes += 1,

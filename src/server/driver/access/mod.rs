@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use raft_model::events::HealthCode;
-use raft_model::{Batch, EntryHeader, EntryKind, Index, PermissionEntries};
+use raft_model::{Batch, EntryKind, Index, PermissionEntries};
 use raft_state::machine::users::{PermissionChange, Permissions, SESSION_OWNERS_FEATURE_LEVEL};
 use raft_wire::{Consistency, IntendedAction, RequestBody};
 
@@ -23,8 +23,8 @@ pub(crate) use self::audit::{RejectionCounts, audit_download, audit_download_chu
 pub use self::rules::authorize;
 use self::rules::authorize_intent;
 pub(crate) use self::run_author::RunAuthor;
-use super::clients::{AuthorizeError, ClientRead, Clients, Denial, RequestError, Requester};
-use super::consensus::{ClientId, HealthProblem, RaftHandle};
+use super::clients::{AuthorizeError, ClientRead, Clients, Denial, RequestError};
+use super::consensus::{ClientId, HealthProblem, Outbox, RaftHandle};
 use super::replica::Replica;
 
 /// The driver's state for authorization and auditing. The users and roles themselves are replicated
@@ -35,8 +35,6 @@ pub(crate) struct AccessControl {
     is_bypassed: bool,
     /// The last log entries that change users and roles.
     permission_entries: PermissionEntries,
-    /// The number of permission changes that were proposed but not yet appended.
-    pending_change_count: usize,
     /// The permissions that open watches and scans were last checked against.
     checked_permissions: Arc<Permissions>,
     audit: AuditState,
@@ -69,44 +67,36 @@ impl AccessControl {
         self.permission_entries.truncate(last_kept);
     }
 
-    /// Records an entry that this node has appended as the leader.
-    pub(crate) fn append(&mut self, header: EntryHeader, payload: &[u8]) {
-        self.truncate(header.id.index.previous());
-        if header.kind == EntryKind::PERMISSIONS {
-            self.pending_change_count -= 1;
-            self.permission_entries.add(header.id.index, payload);
-        }
-    }
-
-    /// Records that the consensus core has rejected a client's command.
-    pub(crate) fn on_proposal_rejected(&mut self, command: &[u8]) {
-        if PermissionChange::matches_tag(command) {
-            self.pending_change_count -= 1;
+    /// Records a client's change of users or roles, which this leader has appended at `index`.
+    pub(crate) fn on_change_appended(
+        &mut self,
+        outbox: &mut Outbox,
+        clients: &Clients,
+        replica: &Replica,
+        client: ClientId,
+        index: Index,
+        command: &[u8],
+    ) {
+        self.permission_entries.add(index, command);
+        if let Some(change) = self.describe_permission_change(clients, replica, client, command) {
+            self.log_change(outbox, index, change);
         }
     }
 
     /// Whether a permission change may be pending beyond the state machine's `applied` index.
     pub(crate) fn has_unapplied_changes(&self, applied: Index) -> bool {
-        self.pending_change_count > 0 || applied < self.permission_entries.last
+        applied < self.permission_entries.last
     }
 }
 
 /// Authorization.
 impl AccessControl {
     /// Whether permissions are enabled, or may be enabled by state that this node hasn't applied.
-    pub(crate) fn needs_authorization(&self, replica: &Replica) -> bool {
+    fn needs_authorization(&self, replica: &Replica) -> bool {
         let state = replica.common_state();
         state.permissions().is_enabled()
             || self.has_unapplied_changes(state.applied().index)
             || replica.is_loading_in_place()
-    }
-
-    /// Whether a [`RunAuthor`] can stand in for `authorize_request` and `prepare_entry`.
-    pub(crate) fn can_authorize_runs(&self, replica: &Replica) -> bool {
-        let state = replica.common_state();
-        !self.has_unapplied_changes(state.applied().index)
-            && !replica.is_loading_in_place()
-            && state.feature_level() >= SESSION_OWNERS_FEATURE_LEVEL
     }
 
     /// Checks whether the client may make this request now.
@@ -118,8 +108,53 @@ impl AccessControl {
         client: ClientId,
         request: &RequestBody,
     ) -> Result<(), RequestError> {
-        if !self.needs_authorization(replica) {
+        if !self.is_enforced(consensus, replica, request)? {
             return Ok(());
+        }
+        let requester = clients.requester(client, replica.common_state().permissions());
+        let may_be_stale = self.may_be_stale(replica, request);
+        authorize(&requester, request, replica.machine()).map_err(|error| match error {
+            AuthorizeError::Denied(_)
+                if may_be_stale && replica.needs_leader_to_apply(consensus) =>
+            {
+                RequestError::PermissionsNeedLeader
+            }
+            AuthorizeError::Denied(_) if may_be_stale => RequestError::PermissionsChanging,
+            error => to_request_error(error),
+        })
+    }
+
+    /// The author of the client's next writes, or `None` if it needs no permission for them.
+    pub(crate) fn run_author(
+        &self,
+        consensus: &RaftHandle,
+        clients: &mut Clients,
+        replica: &Replica,
+        client: ClientId,
+    ) -> Result<Option<RunAuthor>, RequestError> {
+        if !self.is_enforced(consensus, replica, &RequestBody::Write(Bytes::new()))? {
+            return Ok(None);
+        }
+        let state = replica.common_state();
+        let names_user = state.feature_level() >= SESSION_OWNERS_FEATURE_LEVEL;
+        // Unapplied entries from earlier leaders may still raise the feature level, and open
+        // sessions that have owners.
+        let term = consensus.raft().leadership_term();
+        if !names_user && term.is_some_and(|term| term != state.applied().term) {
+            return Err(RequestError::PermissionsChanging);
+        }
+        Ok(Some(RunAuthor::new(clients.requester(client, state.permissions()), names_user)))
+    }
+
+    /// Whether a request of this kind needs permission here. Fails if that can't be decided now.
+    fn is_enforced(
+        &self,
+        consensus: &RaftHandle,
+        replica: &Replica,
+        request: &RequestBody,
+    ) -> Result<bool, RequestError> {
+        if !self.needs_authorization(replica) {
+            return Ok(false);
         }
         let state = replica.common_state();
         // The core's role, or the driver's copy of it, which lags until the core's outputs are
@@ -133,99 +168,21 @@ impl AccessControl {
         }
         // A follower only redirects a leader-only request, and the leader authorizes it.
         if self.is_bypassed || (!is_leader && is_leader_only(request)) {
-            return Ok(());
+            return Ok(false);
         }
-        let applied = state.applied().index;
-        let may_be_stale =
-            self.has_unapplied_changes(applied) && can_see_stale_permissions(request);
+        let may_be_stale = self.may_be_stale(replica, request);
         if may_be_stale && is_leader_only(request) {
             return Err(RequestError::PermissionsChanging);
         }
         // Enforce permissions as soon as the log may hold an unapplied entry that enables them.
-        let may_be_enabled = may_be_stale && applied < self.permission_entries.last_enabling;
-        if !state.permissions().is_enabled() && !may_be_enabled {
-            return Ok(());
-        }
-        let requester = clients.requester(client, state.permissions());
-        authorize(&requester, request, replica.machine()).map_err(|error| match error {
-            AuthorizeError::Malformed(error) => {
-                RequestError::Malformed { subject: "request", error }
-            }
-            AuthorizeError::Denied(_)
-                if may_be_stale && replica.needs_leader_to_apply(consensus) =>
-            {
-                RequestError::PermissionsNeedLeader
-            }
-            AuthorizeError::Denied(_) if may_be_stale => RequestError::PermissionsChanging,
-            AuthorizeError::Denied(denial) => RequestError::Denied(denial),
-        })
+        let may_be_enabled =
+            may_be_stale && state.applied().index < self.permission_entries.last_enabling;
+        Ok(state.permissions().is_enabled() || may_be_enabled)
     }
 
-    /// The client as the entries of its commands name it. `None` while they name nobody.
-    pub(crate) fn entry_author(
-        &self,
-        clients: &mut Clients,
-        replica: &Replica,
-        client: ClientId,
-    ) -> Option<Arc<Requester>> {
-        let state = replica.common_state();
-        let names_users = state.permissions().is_enabled()
-            && !self.is_bypassed
-            && state.feature_level() >= SESSION_OWNERS_FEATURE_LEVEL;
-        names_users.then(|| clients.requester(client, state.permissions()))
-    }
-
-    /// Returns the entry kind and payload for an authorized command. While permissions are
-    /// enforced, the payload includes the user name.
-    pub(crate) fn prepare_entry(
-        &self,
-        consensus: &RaftHandle,
-        clients: &mut Clients,
-        replica: &Replica,
-        client: ClientId,
-        command: Bytes,
-    ) -> Result<(EntryKind, Bytes), RequestError> {
-        let state = replica.common_state();
-        let is_enforced = state.permissions().is_enabled() && !self.is_bypassed;
-        let Some(term) = consensus.raft().leadership_term().filter(|_| is_enforced) else {
-            return Ok((EntryKind::COMMAND, command));
-        };
-        if state.feature_level() < SESSION_OWNERS_FEATURE_LEVEL {
-            // Unapplied entries from earlier leaders may still raise the feature level, and open
-            // sessions that have owners.
-            let is_level_known = state.applied().term == term;
-            return if is_level_known {
-                Ok((EntryKind::COMMAND, command))
-            } else {
-                Err(RequestError::PermissionsChanging)
-            };
-        }
-        let requester = clients.requester(client, state.permissions());
-        Ok(match requester.attach_user(&command) {
-            Some(user_command) => (EntryKind::USER_COMMAND, user_command.encode().into()),
-            None => (EntryKind::COMMAND, command),
-        })
-    }
-
-    /// Checks and records a user or role change. On success, it must be the caller's next proposal.
-    pub(crate) fn admit_permission_change(
-        &mut self,
-        consensus: &RaftHandle,
-        clients: &mut Clients,
-        replica: &Replica,
-        client: ClientId,
-        command: &[u8],
-    ) -> Result<(), RequestError> {
-        authorize_enabling(consensus, clients, replica, client, command)?;
-        self.pending_change_count += 1;
-        self.track_permission_change(
-            clients,
-            replica,
-            consensus.next_proposal_token(),
-            client,
-            command,
-        );
-        Ok(())
+    fn may_be_stale(&self, replica: &Replica, request: &RequestBody) -> bool {
+        self.has_unapplied_changes(replica.common_state().applied().index)
+            && can_see_stale_permissions(request)
     }
 
     /// Returns the read, unless it is rejected, or parked until its client has read earlier
@@ -238,6 +195,17 @@ impl AccessControl {
         read: ClientRead,
     ) -> Option<ClientRead> {
         let read = clients.admit_read(read)?;
+        self.check_read(consensus, clients, replica, read)
+    }
+
+    /// Returns the read, unless it is rejected.
+    pub(crate) fn check_read(
+        &self,
+        consensus: &RaftHandle,
+        clients: &mut Clients,
+        replica: &Replica,
+        read: ClientRead,
+    ) -> Option<ClientRead> {
         if let Err(error) = self.authorize_read(consensus, clients, replica, &read) {
             clients.reject_read(&read, &error);
             return None;
@@ -340,7 +308,7 @@ impl AccessControl {
 
 /// Checks that a command that enables permissions comes from the user that it names, which proves
 /// that this user's token or certificate works. Other commands pass.
-fn authorize_enabling(
+pub(crate) fn authorize_enabling(
     consensus: &RaftHandle,
     clients: &mut Clients,
     replica: &Replica,
@@ -356,6 +324,13 @@ fn authorize_enabling(
         return Ok(());
     }
     Err(RequestError::Denied(Denial::UnverifiedUser { user: user.to_owned() }))
+}
+
+fn to_request_error(error: AuthorizeError) -> RequestError {
+    match error {
+        AuthorizeError::Malformed(error) => RequestError::Malformed { subject: "request", error },
+        AuthorizeError::Denied(denial) => RequestError::Denied(denial),
+    }
 }
 
 const fn reads_files(request: &RequestBody) -> bool {

@@ -22,9 +22,6 @@ pub fn authorize(
 ) -> Result<(), AuthorizeError> {
     match request {
         RequestBody::Ping | RequestBody::Status => Ok(()),
-        RequestBody::Write(command) if PermissionChange::matches_tag(command) => {
-            requester.require_admin("change users and roles")
-        }
         RequestBody::Read { query, .. }
             if CommonState::is_common_query(query) || AdminRequest::matches_tag(query) =>
         {
@@ -59,6 +56,9 @@ pub(super) fn authorize_command(
     command: &[u8],
     machine: &dyn MachineService,
 ) -> Result<(), AuthorizeError> {
+    if PermissionChange::matches_tag(command) {
+        return requester.require_admin("change users and roles");
+    }
     machine.authorize_command(requester, command)?;
     let Some(name) = Envelope::decode(command)?.session_name() else { return Ok(()) };
     machine.authorize_session(requester, name)?;

@@ -1,65 +1,66 @@
-//! Authorizes a run of one client's writes. The state doesn't change during a run, so a session is
-//! checked only at its first write.
+//! Authorizes a run of one client's writes, and names its user in their entries. The state doesn't
+//! change during a run, so a session is checked only at its first write.
 
 use std::sync::Arc;
 
-use raft_state::machine::command::Envelope;
 use raft_state::machine::key::are_equal;
 use raft_state::machine::users::UserCommand;
 
 use super::rules::authorize_command;
-use crate::driver::clients::Requester;
+use super::to_request_error;
+use crate::driver::clients::{RequestError, Requester};
 use crate::driver::service::MachineService;
 
 #[derive(Debug)]
 pub(crate) struct RunAuthor {
     requester: Arc<Requester>,
-    /// The session of the last permitted command. It is empty if that had none.
+    /// Whether the feature level allows entries to name their user.
+    names_user: bool,
+    /// The session of the last permitted command, which is empty if it had none. `None` if the
+    /// command wasn't one for the state machine.
     session: Option<Vec<u8>>,
-    /// The payload of the last entry. Its first `prefix_len` bytes depend only on the session.
+    /// The payload of the last entry. Its first `prefix_len` bytes name the user, if there are any.
     payload: Vec<u8>,
     prefix_len: usize,
 }
 
 impl RunAuthor {
-    pub(crate) const fn new(requester: Arc<Requester>) -> RunAuthor {
-        RunAuthor { requester, session: None, payload: Vec::new(), prefix_len: 0 }
+    pub(super) const fn new(requester: Arc<Requester>, names_user: bool) -> RunAuthor {
+        RunAuthor { requester, names_user, session: None, payload: Vec::new(), prefix_len: 0 }
     }
 
+    /// The user that the entries name.
     pub(crate) fn user(&self) -> Option<&str> {
-        self.requester.user()
+        self.requester.user().filter(|_| self.names_user)
     }
 
-    /// Whether the user may send a valid command, which is numbered in `session`.
-    pub(crate) fn permits(
+    /// Checks whether the user may send a command. `session` is as in the field of that name.
+    #[inline]
+    pub(crate) fn authorize(
         &mut self,
         command: &[u8],
         session: Option<&[u8]>,
         machine: &dyn MachineService,
-    ) -> bool {
-        // An admin's close doesn't name its user.
-        if Envelope::is_session_command(command) {
-            return false;
+    ) -> Result<(), RequestError> {
+        if self.session.as_ref().zip(session).is_some_and(|(last, next)| are_equal(last, next)) {
+            return machine.authorize_command(&self.requester, command).map_err(to_request_error);
         }
-        let session = session.unwrap_or_default();
-        if self.session.as_ref().is_some_and(|checked| are_equal(checked, session)) {
-            return machine.authorize_command(&self.requester, command).is_ok();
-        }
-        let is_permitted = authorize_command(&self.requester, command, machine).is_ok();
-        let Some(sender) = self.requester.attach_user(command).filter(|_| is_permitted) else {
-            return false;
-        };
-        self.payload = UserCommand::new(sender.user, &[], sender.opens_shared).encode();
+        authorize_command(&self.requester, command, machine).map_err(to_request_error)?;
+        let sender = self.requester.attach_user(command).filter(|_| self.names_user);
+        let prefix = sender.map(|it| UserCommand::new(it.user, &[], it.opens_shared).encode());
+        self.payload = prefix.unwrap_or_default();
         self.prefix_len = self.payload.len();
-        self.session = Some(session.to_vec());
-        true
+        self.session = session.map(<[u8]>::to_vec);
+        Ok(())
     }
 
-    /// Encodes the command that was just permitted as a [`UserCommand`].
+    /// Encodes the command that was just permitted as a [`UserCommand`], if it should be one.
     #[inline]
-    pub(crate) fn entry_payload(&mut self, command: &[u8]) -> &[u8] {
-        self.payload.truncate(self.prefix_len);
-        self.payload.extend_from_slice(command);
-        &self.payload
+    pub(crate) fn attach_user(&mut self, command: &[u8]) -> Option<&[u8]> {
+        (self.prefix_len > 0).then(|| {
+            self.payload.truncate(self.prefix_len);
+            self.payload.extend_from_slice(command);
+            &self.payload[..]
+        })
     }
 }

@@ -2,27 +2,28 @@
 //! outputs for the shell.
 //!
 //! This module keeps effects in order: the shell receives outputs in the order in which they were
-//! produced, and the core accepts or rejects each proposal exactly once. Every other driver
-//! component depends on this one, which depends on none of them. A function that takes
-//! `&RaftHandle` only reads. With `&mut RaftHandle` it may also propose entries, send messages, log
-//! events, or stop the node.
+//! produced. Every other driver component depends on this one, which depends on none of them. A
+//! function that takes `&RaftHandle` only reads. With `&mut RaftHandle` it may also propose entries,
+//! send messages, log events, or stop the node.
 
 mod event;
 mod job;
 mod outbox;
 mod output;
 mod peers;
-mod proposals;
 mod shutdown;
 mod staleness;
 mod tokens;
+mod waiter;
 
 use std::mem;
 use std::time::Duration;
 
-use raft_consensus::{Input, LogLimits, Output, Raft};
+use raft_consensus::{AppendPermit, Input, LogLimits, Output, Raft, RaftError};
 use raft_model::events::{HealthCode, RoleChangeReason};
-use raft_model::{Boot, BootstrapEntry, ClusterId, Epoch, Member, Term, Time};
+use raft_model::{
+    Boot, BootstrapEntry, ClusterId, EntryHeader, EntryKind, Epoch, Member, Term, Time,
+};
 use raft_wire::{LeaderHint, StorageKind};
 
 pub use self::event::{AuditedChange, ChangeSubject, DownloadKind, NodeEvent, Overload};
@@ -32,11 +33,10 @@ pub(crate) use self::outbox::Outbox;
 pub use self::output::{ClientId, DriverOutput, FatalError};
 pub use self::peers::PeerMetrics;
 use self::peers::Peers;
-use self::proposals::ProposalQueue;
-pub(crate) use self::proposals::{Proposal, Waiter};
 use self::shutdown::ShutdownState;
 use self::staleness::ProcessPause;
 pub(crate) use self::tokens::{INTERNAL_REQUEST_ID, PREFERRED_TRANSFER_ID, TokenKind};
+pub(crate) use self::waiter::Waiter;
 
 /// Properties of a node that are fixed while it runs.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -98,7 +98,6 @@ pub(crate) struct RaftHandle {
     last_pause: Option<ProcessPause>,
     leader_term: Option<Term>,
     shutdown: ShutdownState,
-    proposals: ProposalQueue,
     peers: Peers,
     /// The queued outputs for the shell. It also holds the time of the current iteration.
     outbox: Outbox,
@@ -122,7 +121,6 @@ impl RaftHandle {
             last_pause: None,
             leader_term: None,
             shutdown: ShutdownState::Running,
-            proposals: ProposalQueue::default(),
             peers: Peers::default(),
             outbox: Outbox::new(now),
         }
@@ -190,6 +188,29 @@ impl RaftHandle {
 
     pub(crate) fn poll_raft(&mut self) -> Option<Output> {
         self.raft.poll()
+    }
+
+    pub(crate) fn pop_queued_output(&mut self) -> Option<Output> {
+        self.raft.pop_queued_output()
+    }
+
+    pub(crate) fn start_run(&mut self) -> Result<AppendPermit, RaftError> {
+        self.raft.start_run(self.outbox.now)
+    }
+
+    #[inline]
+    pub(crate) fn append(
+        &mut self,
+        permit: &mut AppendPermit,
+        kind: EntryKind,
+        bytes: u64,
+    ) -> Result<EntryHeader, RaftError> {
+        self.raft.append(permit, kind, bytes)
+    }
+
+    /// Appends a no-op, if this node accepts proposals and all its entries are committed.
+    pub(crate) fn append_noop_if_idle(&mut self) {
+        self.raft.append_noop_if_idle();
     }
 
     pub(crate) fn record_arrival_time(&mut self, now: Time) {

@@ -12,7 +12,6 @@ pub(crate) const PREFERRED_TRANSFER_ID: u64 = u64::MAX >> 2;
 /// hold the id.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum TokenKind {
-    Proposal(u64),
     /// A group of reads.
     Read(u64),
     /// A leadership transfer.
@@ -24,7 +23,6 @@ pub(crate) enum TokenKind {
 impl TokenKind {
     pub(crate) const fn to_token(self) -> RequestToken {
         RequestToken(match self {
-            TokenKind::Proposal(id) => id << 2,
             TokenKind::Read(id) => id << 2 | 1,
             TokenKind::Transfer(id) => id << 2 | 2,
             TokenKind::MembershipChange(id) => id << 2 | 3,
@@ -41,7 +39,6 @@ impl TokenKind {
     pub(crate) const fn from_token(token: RequestToken) -> TokenKind {
         let id = token.0 >> 2;
         match token.0 & 3 {
-            0 => TokenKind::Proposal(id),
             1 => TokenKind::Read(id),
             2 => TokenKind::Transfer(id),
             _ => TokenKind::MembershipChange(id),

@@ -48,7 +48,7 @@ use super::clients::{ClientRead, Clients, RequestError};
 use super::consensus::{
     ClientId, DriverOutput, HealthProblem, Job, JobReport, Outbox, RaftHandle, Waiter, earliest,
 };
-use super::flow::{FlowControl, Lane};
+use super::flow::{FlowControl, Lane, Quota};
 use super::log::{COMMIT_STALL_TIMEOUT, Log};
 use super::replica::Replica;
 use super::service::{Executor, ExecutorRequest, LocalReads, MemoryBudget, WriteHeadroom};
@@ -110,6 +110,7 @@ pub(crate) struct JobBudget {
 struct ClientWrite {
     waiter: Waiter,
     command: Bytes,
+    quota: Quota,
 }
 
 #[derive(Debug)]
@@ -306,6 +307,7 @@ impl JobScheduler {
         &mut self,
         consensus: &mut RaftHandle,
         clients: &mut Clients,
+        log: &mut Log,
         replica: &mut Replica,
         flow: &mut FlowControl,
         report: JobReport,
@@ -317,7 +319,7 @@ impl JobScheduler {
         let results = report.downcast();
         match self.running.take().expect("a job is running") {
             RunningJob::Writes(job) => {
-                self.propose_job_results(consensus, clients, replica, flow, job, results)
+                self.propose_job_results(consensus, clients, log, replica, flow, (job, results))
             }
             RunningJob::Read(read) => {
                 self.on_read_job_done(consensus, clients, replica, &read, results)
@@ -339,8 +341,7 @@ impl JobScheduler {
         };
         let waiters =
             [first_in_job, writes.front()].into_iter().flatten().map(|write| write.waiter);
-        let waiting =
-            flow.next_waiting(&[Lane::Direct, Lane::Executor]).map(|(_, write)| write.waiter);
+        let waiting = flow.next_waiting(Lane::ALL).map(|(_, write)| write.waiter);
         let oldest_write_at = waiters.chain(waiting).map(|waiter| waiter.received_at).min();
         if let Some(event) =
             slow_jobs.finish_store_job(outbox.now(), slowest_script, oldest_write_at)

@@ -45,7 +45,7 @@ impl JobScheduler {
 
     fn expire_writes(&mut self, consensus: &RaftHandle, clients: &mut Clients) {
         let mut writes = mem::take(&mut self.writes);
-        writes.retain(|ClientWrite { waiter, command }| {
+        writes.retain(|ClientWrite { waiter, command, .. }| {
             let is_live = consensus.now() < waiter.deadline;
             if is_live {
                 self.track_deadline(waiter.deadline);

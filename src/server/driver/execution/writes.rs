@@ -17,9 +17,9 @@ use super::{
 };
 use crate::driver::access::AccessControl;
 use crate::driver::clients::{Clients, RequestError};
-use crate::driver::consensus::{ClientId, Proposal, RaftHandle, Waiter};
-use crate::driver::flow::{FlowControl, Load};
-use crate::driver::log::Log;
+use crate::driver::consensus::{ClientId, RaftHandle, Waiter};
+use crate::driver::flow::{FlowControl, Load, Quota, Run, WriteId};
+use crate::driver::log::{Log, Proposal};
 use crate::driver::replica::Replica;
 use crate::driver::service::{ExecutionResult, ExecutorWrites};
 
@@ -55,9 +55,9 @@ impl JobScheduler {
     }
 
     /// Queues a write for the next job.
-    pub(crate) fn queue_write(&mut self, waiter: Waiter, command: Bytes) {
+    pub(crate) fn queue_write(&mut self, waiter: Waiter, command: Bytes, quota: Quota) {
         self.track_request(&command, waiter.deadline);
-        self.writes.push_back(ClientWrite { waiter, command });
+        self.writes.push_back(ClientWrite { waiter, command, quota });
     }
 
     /// Starts a job for the queued writes, if possible. Returns whether any write left the queue.
@@ -142,11 +142,13 @@ impl JobScheduler {
         &mut self,
         consensus: &mut RaftHandle,
         clients: &mut Clients,
+        log: &mut Log,
         replica: &mut Replica,
         flow: &mut FlowControl,
-        job: WriteJob,
-        results: Vec<ExecutionResult>,
+        (job, results): (WriteJob, Vec<ExecutionResult>),
     ) {
+        // The writes had room in the window when they were admitted.
+        let mut run = Run::new(consensus, Load::UNLIMITED, job.writes[0].waiter.received_at);
         // The entry that the next result must directly follow.
         let mut last_entry = job.prev_entry;
         let mut writes = VecDeque::from(job.writes);
@@ -160,7 +162,9 @@ impl JobScheduler {
                 consensus.outbox().defer_drop(Box::new((result, results)));
                 break;
             }
-            let waiter = writes.pop_front().expect("each result has its write").waiter;
+            let ClientWrite { waiter, quota, .. } =
+                writes.pop_front().expect("each result has its write");
+            run.quota = quota;
             match result {
                 ExecutionResult::Entry { kind, payload, reply, denial, prepared, copied_bytes } => {
                     if let Some(denial) = denial {
@@ -168,8 +172,12 @@ impl JobScheduler {
                     }
                     last_entry.index = last_entry.index.next();
                     let proposal =
-                        Proposal { waiter: Some(waiter), payload, executed_at: Some(job.log_time) };
-                    flow.propose(consensus, replica, kind, proposal);
+                        Proposal { kind, payload: &payload, executed_at: Some(job.log_time) };
+                    if let Err(error) =
+                        append_result(&mut run, consensus, log, replica, flow, proposal, waiter)
+                    {
+                        clients.reject(waiter.client, waiter.request_id, &error);
+                    }
                     // If no entry was appended, the next iteration exits the loop.
                     if consensus.raft().last_log_id() != last_entry {
                         continue;
@@ -189,6 +197,7 @@ impl JobScheduler {
                 other => unreachable!("{other:?} isn't the result of a write"),
             }
         }
+        flow.finish_run(consensus, run);
         self.latest_job_ends.rotate_right(1);
         self.latest_job_ends[0] = consensus.raft().last_log_id().index;
         for write in writes.into_iter().rev() {
@@ -196,6 +205,30 @@ impl JobScheduler {
             self.writes.push_front(write);
         }
     }
+}
+
+/// Appends the entry of an executed write, unless the job also held an earlier attempt of it.
+fn append_result(
+    run: &mut Run,
+    consensus: &mut RaftHandle,
+    log: &mut Log,
+    replica: &mut Replica,
+    flow: &mut FlowControl,
+    proposal: Proposal<'_>,
+    waiter: Waiter,
+) -> Result<(), RequestError> {
+    let write = WriteId::of_entry(proposal.kind, proposal.payload);
+    if let Some(earlier) = write.and_then(|write| flow.find_earlier_attempt(replica, write)) {
+        flow.join(LogId::new(consensus.raft().last_log_id().term, earlier), waiter);
+        return Ok(());
+    }
+    // The execution may have used up the request's timeout, so that restarts for the commit.
+    let deadline = consensus.now() + waiter.deadline.since(waiter.received_at);
+    let id = run
+        .append(consensus, log, replica, proposal, Waiter { deadline, ..waiter })
+        .map_err(|error| RequestError::from_raft_error(error, consensus))?;
+    flow.on_write_appended(replica, write, id.index);
+    Ok(())
 }
 
 /// The entries that aren't applied yet. `None` unless all of them are in memory.

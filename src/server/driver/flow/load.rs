@@ -9,6 +9,8 @@ pub(crate) struct Load {
 }
 
 impl Load {
+    pub(crate) const UNLIMITED: Load = Load { bytes: u64::MAX, entries: u64::MAX };
+
     pub(crate) const fn add_entry(&mut self, bytes: u64) {
         self.bytes += bytes;
         self.entries += 1;
@@ -18,6 +20,11 @@ impl Load {
     /// one of any size is admitted.
     pub(crate) const fn is_below(self, limit: Load) -> bool {
         self.bytes < limit.bytes && self.entries < limit.entries
+    }
+
+    /// Whether this room takes no write.
+    pub(crate) const fn is_zero(self) -> bool {
+        self.bytes == 0 || self.entries == 0
     }
 
     pub(super) fn saturating_add(self, other: Load) -> Load {

@@ -13,12 +13,11 @@ mod runs;
 mod sizing;
 mod window;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use raft_model::events::OverloadedResource;
-use raft_model::{BatchBuilder, EntryKind, Index, LogId, Time};
-use raft_state::machine::users::UserCommand;
+use raft_model::{Index, LogId, Time};
 
 pub(crate) use self::load::Load;
 use self::overload::OverloadMonitor;
@@ -26,11 +25,12 @@ use self::queue::FairQueue;
 pub(crate) use self::queue::{Lane, WaitingWrite};
 pub(crate) use self::retries::WriteId;
 use self::retries::{JoinedRetries, NumberedWrites};
-pub(crate) use self::runs::{RunAppender, RunRules};
+pub(crate) use self::runs::Run;
 use self::sizing::QUEUEING_DELAY;
+pub(crate) use self::window::Quota;
 use self::window::{LogProgress, Window};
 use super::clients::{Clients, RequestError};
-use super::consensus::{ClientId, HealthProblem, Proposal, RaftHandle, Waiter, earliest};
+use super::consensus::{ClientId, HealthProblem, RaftHandle, Waiter, earliest};
 use super::replica::{LEADERSHIP_LOST, Replica, TIMED_OUT};
 
 /// The minimum time between two searches of the whole queue for expired writes. It grows with the
@@ -138,14 +138,21 @@ impl FlowControl {
 
 /// The writes in the log.
 impl FlowControl {
-    /// How much more the log takes.
+    /// How much more the log takes from a lane, while the executor has yet to run `admitted` writes.
     #[inline]
-    pub(crate) fn room(&self) -> Load {
-        self.window.room()
+    pub(crate) fn room(&self, lane: Lane, quota: Quota, admitted: Load) -> Load {
+        let reserved = match (quota, lane) {
+            (Quota::Headroom, _) => Load::default(),
+            (Quota::Window, Lane::Executor) => admitted,
+            // The executor may be busy with a long read, which must not hold up direct writes.
+            (Quota::Window, Lane::Direct) => admitted.min(self.window.capacity(quota).part(2)),
+        };
+        self.window.room(quota).saturating_sub(reserved)
     }
 
-    pub(crate) fn headroom(&self) -> Load {
-        self.window.headroom()
+    /// Whether the log takes no write, because its oldest one is overdue.
+    pub(crate) const fn is_stalled(&self) -> bool {
+        self.window.is_stalled()
     }
 
     pub(crate) const fn unapplied_bytes(&self) -> u64 {
@@ -156,56 +163,16 @@ impl FlowControl {
         self.window.usual_latency()
     }
 
-    /// Proposes a client's write, unless it can join an earlier attempt.
-    pub(crate) fn propose(
-        &mut self,
-        consensus: &mut RaftHandle,
-        replica: &Replica,
-        kind: EntryKind,
-        proposal: Proposal,
-    ) {
-        let (payload, index) = (&proposal.payload, consensus.raft().last_log_id().index.next());
-        let bytes = BatchBuilder::entry_bytes(payload) as u64;
-        if consensus.raft().proposal_error(bytes).is_none() {
-            let write = match kind {
-                EntryKind::COMMAND => WriteId::of(None, payload),
-                EntryKind::USER_COMMAND => UserCommand::decode(payload)
-                    .ok()
-                    .and_then(|sender| WriteId::of(Some(sender.user), sender.command)),
-                _ => None,
-            };
-            // An executor job may have held both attempts, before either was in the log.
-            if let Some(earlier) = write.and_then(|write| self.find_earlier_attempt(replica, write))
-                && let (Some(term), Some(waiter)) = (consensus.leader_term(), proposal.waiter)
-            {
-                return self.join(LogId::new(term, earlier), waiter);
-            }
-            self.on_write_appended(replica, write, index);
-            let now = consensus.now();
-            let received_at = proposal.waiter.map_or(now, |waiter| waiter.received_at);
-            self.window.on_appended(now, index, Load { bytes, entries: 1 }, received_at);
-        }
-        consensus.propose(kind, proposal);
-    }
-
     /// Records the index of a write, for its retries.
     #[inline(always)]
-    fn on_write_appended(&mut self, replica: &Replica, write: Option<WriteId<'_>>, index: Index) {
+    pub(crate) fn on_write_appended(
+        &mut self,
+        replica: &Replica,
+        write: Option<WriteId<'_>>,
+        index: Index,
+    ) {
         if let Some(write) = write {
             self.numbered_writes.insert(write, index, replica.applied_index());
-        }
-    }
-
-    /// Records that the log ends with a run of writes, the first of which arrived at `received_at`.
-    pub(crate) fn on_run_appended(
-        &mut self,
-        consensus: &RaftHandle,
-        size: Load,
-        received_at: Time,
-    ) {
-        let (now, last_index) = (consensus.now(), consensus.raft().last_log_id().index);
-        if size.entries > 0 {
-            self.window.on_appended(now, last_index, size, received_at);
         }
     }
 
@@ -245,16 +212,20 @@ impl FlowControl {
 
 /// The writes before the log.
 impl FlowControl {
-    /// Whether a new write would pass no waiting write, and none that is to be retried.
     #[inline]
-    pub(crate) fn may_bypass_queue(&self, client: ClientId, lane: Lane) -> bool {
-        let awaits_retry = lane.is_ordered() && self.shedding.contains_key(&client);
-        !self.queue.has_writes(lane) && !awaits_retry
+    pub(crate) fn has_waiting(&self, lane: Lane) -> bool {
+        self.queue.has_writes(lane)
+    }
+
+    /// Whether the client's next direct write needs `check_order`.
+    #[inline]
+    pub(crate) fn awaits_retry(&self, client: ClientId) -> bool {
+        self.shedding.contains_key(&client)
     }
 
     pub(crate) fn can_accept_requests(&self, client: ClientId) -> bool {
         // The rest of a shed pipeline must be rejected before its `SheddingPeriod` ends.
-        (!self.queue.is_paused(client, Lane::Direct) || self.shedding.contains_key(&client))
+        (!self.queue.is_paused(client, Lane::Direct) || self.awaits_retry(client))
             && !self.queue.is_paused(client, Lane::Executor)
     }
 
@@ -264,6 +235,16 @@ impl FlowControl {
         }
         self.earliest_expiry = earliest([self.earliest_expiry, self.queue.push(lane, [write])]);
         Ok(())
+    }
+
+    /// How many direct writes `enqueue_run` takes, if their frames have this total size.
+    pub(crate) fn run_allowance(&self, frame_bytes: usize) -> usize {
+        self.queue.run_allowance(frame_bytes)
+    }
+
+    pub(crate) fn enqueue_run(&mut self, writes: Vec<WaitingWrite>, has_unread_requests: bool) {
+        let expires_at = self.queue.push_run(writes, has_unread_requests);
+        self.earliest_expiry = earliest([self.earliest_expiry, expires_at]);
     }
 
     /// Sheds a new write if it would overtake the retry of one that was shed.
@@ -313,35 +294,52 @@ impl FlowControl {
     }
 
     /// The write whose turn it is in these lanes.
-    pub(crate) fn next_waiting(&self, lanes: &[Lane]) -> Option<(Lane, &WaitingWrite)> {
+    pub(crate) fn next_waiting(
+        &self,
+        lanes: impl IntoIterator<Item = Lane>,
+    ) -> Option<(Lane, &WaitingWrite)> {
         self.queue.peek(lanes)
     }
 
-    /// The write whose turn it is in this lane, if it may use the headroom: it is small, and the only
-    /// one that its client has waiting.
-    pub(crate) fn next_if_small(&self, lane: Lane) -> Option<(Lane, &WaitingWrite)> {
-        self.queue.peek(&[lane]).filter(|(_, write)| {
-            write.command.len() <= MAX_HEADROOM_WRITE_BYTES
-                && self.queue.flow_len(write.waiter.client, lane) == 1
-        })
+    /// The client whose turn it is in this lane, if it may use the headroom: it has only one write
+    /// waiting, and that is small.
+    pub(crate) fn next_if_small(&self, lane: Lane) -> Option<ClientId> {
+        let (_, WaitingWrite { waiter, command, .. }) = self.queue.peek([lane])?;
+        let is_small = command.len() <= MAX_HEADROOM_WRITE_BYTES;
+        (is_small && self.queue.flow_len(waiter.client, lane) == 1).then_some(waiter.client)
     }
 
-    /// Takes a client's first write in a lane.
-    pub(crate) fn dequeue(&mut self, client: ClientId, lane: Lane) -> Option<WaitingWrite> {
-        self.queue.pop(client, lane)
+    /// Lends a client's writes to the caller, until `finish_turn`. Also returns the size of those
+    /// that it may admit now. One window's worth of such turns serves every client.
+    pub(crate) fn start_turn(
+        &mut self,
+        client: ClientId,
+        lane: Lane,
+    ) -> (Load, VecDeque<WaitingWrite>) {
+        let share = match lane {
+            Lane::Direct => self.window.share(self.queue.flow_count()),
+            // Each write may be the last one for which the next job has room.
+            Lane::Executor => Load::default(),
+        };
+        self.queue.start_turn(client, lane, share)
     }
 
-    /// The size of the run that a client may append in its turn, and when its first write arrived.
-    /// One window's worth of such turns serves every client.
-    pub(crate) fn next_run(&self, client: ClientId) -> Option<(Load, Time)> {
-        self.queue.next_run(client, self.window.share(self.queue.flow_count()))
+    /// Takes the writes back, except for the first `served_count`.
+    pub(crate) fn finish_turn(
+        &mut self,
+        client: ClientId,
+        lane: Lane,
+        writes: VecDeque<WaitingWrite>,
+        served_count: usize,
+    ) {
+        self.queue.finish_turn(client, lane, writes, served_count);
     }
 
     /// Drops the writes of a client that has probably left because they took too long. A client
     /// that has just sent its writes may have left because it needs no responses.
     pub(crate) fn on_client_disconnected(&mut self, now: Time, client: ClientId) {
         self.shedding.remove(&client);
-        for lane in [Lane::Direct, Lane::Executor] {
+        for lane in Lane::ALL {
             self.queue.take_from((client, lane), |write| {
                 now.since(write.waiter.received_at) >= QUEUEING_DELAY
             });

@@ -47,6 +47,8 @@ pub(crate) enum Lane {
 }
 
 impl Lane {
+    pub(crate) const ALL: [Lane; 2] = [Lane::Direct, Lane::Executor];
+
     /// Only gates send writes for the executor, and they expect no order among them.
     pub(crate) fn is_ordered(self) -> bool {
         self == Lane::Direct
@@ -218,49 +220,45 @@ impl FairQueue {
     }
 
     /// The write whose turn it is in these lanes.
-    pub(super) fn peek(&self, lanes: &[Lane]) -> Option<(Lane, &WaitingWrite)> {
+    pub(super) fn peek(
+        &self,
+        lanes: impl IntoIterator<Item = Lane>,
+    ) -> Option<(Lane, &WaitingWrite)> {
         self.first(lanes).map(|(_, lane, write)| (lane, write))
     }
 
-    fn first(&self, lanes: &[Lane]) -> Option<(u64, Lane, &WaitingWrite)> {
-        let first = |lane: &Lane| Some((self.tags[*lane as usize].first()?, *lane));
-        let ((tag, client), lane) = lanes.iter().filter_map(first).min()?;
+    fn first(&self, lanes: impl IntoIterator<Item = Lane>) -> Option<(u64, Lane, &WaitingWrite)> {
+        let first = |lane: Lane| Some((self.tags[lane as usize].first()?, lane));
+        let ((tag, client), lane) = lanes.into_iter().filter_map(first).min()?;
         Some((*tag, lane, self.flows[&(*client, lane)].writes.front()?))
     }
 
-    /// Takes the first write of a flow.
-    pub(super) fn pop(&mut self, client: ClientId, lane: Lane) -> Option<WaitingWrite> {
-        let write = self.flows.get_mut(&(client, lane))?.writes.pop_front()?;
-        self.len -= 1;
-        self.record_served(client, lane, write.memory_bytes(), write.cost(), 0);
-        Some(write)
-    }
-
-    /// The client's first direct write and those that fit into `share` with it, measured by their
-    /// memory, and when the first arrived.
-    pub(super) fn next_run(&self, client: ClientId, share: Load) -> Option<(Load, Time)> {
-        let writes = &self.flows.get(&(client, Lane::Direct))?.writes;
-        let mut run = Load::default();
+    /// Lends a flow's writes to the caller, until `finish_turn`. Also returns the memory of the
+    /// first one and of those that fit into `share` with it.
+    pub(super) fn start_turn(
+        &mut self,
+        client: ClientId,
+        lane: Lane,
+        share: Load,
+    ) -> (Load, VecDeque<WaitingWrite>) {
+        let writes = std::mem::take(&mut self.flow_mut(client, lane).writes);
+        let mut turn = Load::default();
         for write in writes.iter().take(MAX_RUN_WRITES) {
-            let mut longer = run;
+            let mut longer = turn;
             longer.add_entry(write.memory_bytes() as u64);
-            if run.entries > 0 && !longer.is_below(share) {
+            if turn.entries > 0 && !longer.is_below(share) {
                 break;
             }
-            run = longer;
+            turn = longer;
         }
-        Some((run, writes.front()?.waiter.received_at))
-    }
-
-    /// Lends a client's direct writes to the caller, until `finish_turn`.
-    pub(super) fn start_turn(&mut self, client: ClientId) -> VecDeque<WaitingWrite> {
-        std::mem::take(&mut self.flow_mut(client, Lane::Direct).writes)
+        (turn, writes)
     }
 
     /// Takes the writes back, except for the first `served_count`.
     pub(super) fn finish_turn(
         &mut self,
         client: ClientId,
+        lane: Lane,
         mut writes: VecDeque<WaitingWrite>,
         served_count: usize,
     ) {
@@ -268,10 +266,10 @@ impl FairQueue {
         let (bytes, cost) = writes.drain(..served_count).fold((0, 0), |(bytes, cost), write| {
             (bytes + write.memory_bytes(), cost + write.cost())
         });
-        self.flow_mut(client, Lane::Direct).writes = writes;
+        self.flow_mut(client, lane).writes = writes;
         self.len -= served_count;
         if served_count > 0 {
-            self.record_served(client, Lane::Direct, bytes, cost, cost - first_cost);
+            self.record_served(client, lane, bytes, cost, cost - first_cost);
         }
     }
 
@@ -292,7 +290,7 @@ impl FairQueue {
         // Flows that have left would make the time run ahead, and a new small write would then go
         // last. So a write of half the next one's cost always passes it.
         let advanced = self.virtual_time + cost.div_ceil(flow_count);
-        let limit = self.first(&[lane]).map_or(advanced, |(tag, _, next)| tag - next.cost() / 2);
+        let limit = self.first([lane]).map_or(advanced, |(tag, _, next)| tag - next.cost() / 2);
         self.virtual_time = advanced.min(limit).max(self.virtual_time);
     }
 
@@ -338,8 +336,15 @@ mod tests {
 
     /// The client and the size of the next write.
     fn pop(queue: &mut FairQueue) -> (u64, usize) {
-        let client = queue.peek(&[Lane::Direct]).unwrap().1.waiter.client;
-        (client.0, queue.pop(client, Lane::Direct).unwrap().command.len())
+        let client = queue.peek([Lane::Direct]).unwrap().1.waiter.client;
+        (client.0, pop_from(queue, client))
+    }
+
+    fn pop_from(queue: &mut FairQueue, client: ClientId) -> usize {
+        let (_, writes) = queue.start_turn(client, Lane::Direct, Load::default());
+        let bytes = writes[0].command.len();
+        queue.finish_turn(client, Lane::Direct, writes, 1);
+        bytes
     }
 
     #[test]
@@ -375,7 +380,7 @@ mod tests {
         assert_eq!(read(queue, 1, DEEP_FLOW_WRITES, true), 16);
         assert_eq!(read(queue, 2, 4 * MAX_PENDING_REQUESTS, true), 16);
         // At four pipelines in 8 s, a write has waited for 2 s.
-        queue.pop(ClientId(2), Lane::Direct);
+        pop_from(queue, ClientId(2));
         assert_eq!(read(queue, 9, 1, false), 22);
         assert_eq!(read(queue, 10, 1, true), 25);
         // A client whose requests have all been read starts afresh, even if it stays paused.

@@ -4,10 +4,11 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 
-use raft_model::{Index, LogId, LogTime, Time};
+use raft_model::{EntryKind, Index, LogId, LogTime, Time};
 use raft_state::machine::command::{Envelope, SessionHeader};
 use raft_state::machine::key::are_equal;
 use raft_state::machine::sessions::SESSION_WINDOW;
+use raft_state::machine::users::UserCommand;
 
 use crate::driver::consensus::{Waiter, earliest};
 
@@ -23,9 +24,14 @@ pub(crate) struct WriteId<'a> {
 }
 
 impl<'a> WriteId<'a> {
-    /// `None` for a command without a sequence number.
-    #[inline(always)]
-    pub(crate) fn of(user: Option<&'a str>, command: &'a [u8]) -> Option<WriteId<'a>> {
+    /// `None` unless the entry has a command with a sequence number.
+    pub(crate) fn of_entry(kind: EntryKind, payload: &'a [u8]) -> Option<WriteId<'a>> {
+        let (user, command) = match kind {
+            EntryKind::USER_COMMAND => {
+                UserCommand::decode(payload).ok().map(|it| (Some(it.user), it.command))?
+            }
+            _ => (None, payload),
+        };
         let Ok(Envelope::Command(Some(session))) = Envelope::decode(command) else { return None };
         Some(WriteId { user, session })
     }

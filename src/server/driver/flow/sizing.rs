@@ -2,7 +2,7 @@
 //! rate. So a slow sync can't shrink it.
 //!
 //! The target is short, unless a short one would cost throughput. That is so if the *base latency*,
-//! which a write has in a nearly empty log, is long, or if there is *jitter*: latency that the
+//! which a write has in a nearly empty log, is long, or if there is *jitter*: pauses that the
 //! backlog doesn't explain. The simulator's fault `flows` checks the constants.
 
 use std::time::Duration;
@@ -52,6 +52,8 @@ pub(super) struct Delivery {
     pub(super) backlog: Load,
     /// What was in the log just before it was applied. Later writes may have shared its sync.
     pub(super) final_backlog: Load,
+    /// How long nothing had been applied before it.
+    pub(super) pause: Duration,
     /// What has been applied since the oldest write of `backlog` was appended, and that time span.
     pub(super) progress: (Load, Duration),
 }
@@ -111,7 +113,8 @@ impl Sizer {
     }
 
     pub(super) fn on_delivery(&mut self, delivery: &Delivery) {
-        let Delivery { latency, backlog, final_backlog, progress: (applied, span) } = *delivery;
+        let Delivery { latency, backlog, final_backlog, pause, progress: (applied, span) } =
+            *delivery;
         // The window at most doubles, because a short burst may pass a link faster than a long one.
         let mut rate = backlog.scale(latency.max(self.target / 2), SECOND);
         // Acknowledgements come in bursts, which make either estimate too high at times. This one
@@ -120,7 +123,9 @@ impl Sizer {
             rate = rate.min(applied.scale(span, SECOND));
         }
         self.periods[0].rate = self.periods[0].rate.max(rate);
-        let jitter = latency.saturating_sub(self.drain_time(backlog.max(final_backlog)));
+        // A rate that is merely below the best one makes no pause. If it counted, the jitter would
+        // grow with the window, and the window with the jitter.
+        let jitter = latency.saturating_sub(self.drain_time(backlog.max(final_backlog))).min(pause);
         self.periods[0] = self.periods[0].max(Peaks { rate, latency, jitter });
         self.base_samples.iter_mut().flatten().for_each(|(base, _)| *base = latency.min(*base));
         self.target = self.target_latency();

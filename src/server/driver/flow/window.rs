@@ -15,10 +15,10 @@ use super::sizing::{Delivery, LONG_PERIOD, MAX_TARGET_FOR_BASE, Sizer};
 /// A group ends at this fraction of the window, so that the window opens gradually.
 const GROUPS_PER_WINDOW: u64 = 8;
 
-/// Small writes may exceed the window by this fraction of it.
+/// The headroom is this fraction of the window.
 const HEADROOM_DIVISOR: u64 = 4;
 
-/// A probe narrows the window to this fraction.
+/// A probe narrows the window and the headroom to this fraction of the window.
 const PROBE_DIVISOR: u64 = 32;
 
 /// Probes are this many target latencies apart. Each leaves the log idle for less than one.
@@ -29,6 +29,15 @@ const STALL_TIME: Duration = Duration::from_millis(600);
 
 /// A write of up to this size takes no time to transmit or store.
 const SMALL_WRITE_BYTES: u64 = 4 << 10;
+
+/// What a write in the log counts towards.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Quota {
+    Window,
+    /// Extra room for small writes. Without it they would wait twice: until a sync opens the window,
+    /// and for their own.
+    Headroom,
+}
 
 /// How far the leader's log has come.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -43,6 +52,7 @@ pub(super) struct LogProgress {
 struct WriteGroup {
     last_index: Index,
     size: Load,
+    size_in_headroom: Load,
     /// The unapplied load up to the group's last write, when that was appended.
     backlog: Load,
     /// The window's `applied_total` when the group was appended.
@@ -86,14 +96,16 @@ pub(super) struct Window {
     /// Replaces the sizer's limit, for the simulator's comparisons.
     pub(super) fixed_limit: Option<Load>,
     in_flight: Load,
+    /// The part of `in_flight` that counts towards the headroom.
+    in_headroom: Load,
     applied_total: Load,
     groups: VecDeque<WriteGroup>,
     progress: LogProgress,
-    /// During a probe, the last entry before it.
-    probe: Option<Index>,
+    is_probing: bool,
     next_probe_at: Time,
     is_stalled: bool,
     latest_latency: Duration,
+    last_applied_at: Time,
 }
 
 impl Window {
@@ -103,13 +115,15 @@ impl Window {
             period_start: Time::ZERO,
             fixed_limit: None,
             in_flight: Load::default(),
+            in_headroom: Load::default(),
             applied_total: Load::default(),
             groups: VecDeque::new(),
             progress: LogProgress::default(),
-            probe: None,
+            is_probing: false,
             next_probe_at: Time::ZERO,
             is_stalled: false,
             latest_latency: Duration::ZERO,
+            last_applied_at: Time::ZERO,
         }
     }
 
@@ -117,13 +131,17 @@ impl Window {
     pub(super) fn clear(&mut self) {
         self.groups.clear();
         self.latest_latency = Duration::ZERO;
-        self.in_flight = Load::default();
-        (self.probe, self.is_stalled) = (None, false);
+        (self.in_flight, self.in_headroom) = Default::default();
+        (self.is_probing, self.is_stalled) = (false, false);
     }
 
     /// Skips the pending probe, which would only delay the next burst.
     pub(super) const fn on_nothing_waiting(&mut self) {
-        self.probe = None;
+        self.is_probing = false;
+    }
+
+    pub(super) const fn is_stalled(&self) -> bool {
+        self.is_stalled
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -143,21 +161,22 @@ impl Window {
         self.limit().part(client_count as u64)
     }
 
-    /// The part of the window that is unused.
+    pub(super) fn capacity(&self, quota: Quota) -> Load {
+        match quota {
+            _ if self.is_stalled => Load::default(),
+            _ if self.is_probing => self.limit().part(PROBE_DIVISOR),
+            Quota::Window => self.limit(),
+            Quota::Headroom => self.limit().part(HEADROOM_DIVISOR),
+        }
+    }
+
+    /// The part of the capacity that is unused.
     #[inline]
-    pub(super) fn room(&self) -> Load {
-        let limit = self.limit();
-        self.room_within(if self.probe.is_some() { limit.part(PROBE_DIVISOR) } else { limit })
-    }
-
-    /// The room for small writes. Without it they would wait twice: until a sync opens the window,
-    /// and for their own.
-    pub(super) fn headroom(&self) -> Load {
-        self.room_within(self.limit().saturating_add(self.limit().part(HEADROOM_DIVISOR)))
-    }
-
-    fn room_within(&self, limit: Load) -> Load {
-        if self.is_stalled { Load::default() } else { limit.saturating_sub(self.in_flight) }
+    pub(super) fn room(&self, quota: Quota) -> Load {
+        self.capacity(quota).saturating_sub(match quota {
+            Quota::Window => self.in_flight.saturating_sub(self.in_headroom),
+            Quota::Headroom => self.in_headroom,
+        })
     }
 
     pub(super) fn usual_latency(&self) -> Duration {
@@ -177,13 +196,12 @@ impl Window {
         now: Time,
         last_index: Index,
         size: Load,
+        size_in_headroom: Load,
         received_at: Time,
     ) {
-        // Small writes may keep the log from draining any further.
-        let ends_probe = self.probe.is_some_and(|last| {
-            last <= self.progress.applied || Load::default().is_below(self.room())
-        });
+        let ends_probe = self.is_probing && !self.room(Quota::Window).is_zero();
         self.in_flight = self.in_flight.saturating_add(size);
+        self.in_headroom = self.in_headroom.saturating_add(size_in_headroom);
         let (backlog, max_size) = (self.in_flight, self.limit().part(GROUPS_PER_WINDOW));
         if let Some(group) = self.groups.back_mut()
             && group.stages.appended_at == now
@@ -191,6 +209,7 @@ impl Window {
             && group.size.is_below(max_size)
         {
             group.size = group.size.saturating_add(size);
+            group.size_in_headroom = group.size_in_headroom.saturating_add(size_in_headroom);
             group.received_at = group.received_at.min(received_at);
             (group.last_index, group.backlog) = (last_index, backlog);
             return;
@@ -199,6 +218,7 @@ impl Window {
         self.groups.push_back(WriteGroup {
             last_index,
             size,
+            size_in_headroom,
             backlog,
             applied_before: self.applied_total,
             backlog_start: oldest.unwrap_or((self.applied_total, now)),
@@ -239,13 +259,14 @@ impl Window {
 
     fn take_applied_groups(&mut self, now: Time) -> Option<LatencySample> {
         let (final_backlog, applied) = (self.in_flight, self.progress.applied);
-        let was_full = !Load::default().is_below(self.room());
+        let was_full = self.room(Quota::Window).is_zero();
         let (mut newest, mut largest, mut received_at) = (None, Load::default(), now);
         while let Some(&group) = self.groups.front().filter(|group| group.last_index <= applied) {
             self.groups.pop_front();
             self.in_flight = self.in_flight.saturating_sub(group.size);
+            self.in_headroom = self.in_headroom.saturating_sub(group.size_in_headroom);
             self.applied_total = self.applied_total.saturating_add(group.size);
-            if group.ends_probe && self.probe.take().is_some() {
+            if group.ends_probe && std::mem::take(&mut self.is_probing) {
                 self.finish_probe(now, &group);
             }
             received_at = received_at.min(group.received_at);
@@ -255,11 +276,10 @@ impl Window {
         let WriteGroup { backlog, backlog_start: (applied_before, since), stages, .. } = newest?;
         let latency = now.since(stages.appended_at);
         let progress = (self.applied_total.saturating_sub(applied_before), now.since(since));
-        self.sizer.on_delivery(&Delivery { latency, backlog, final_backlog, progress });
+        let pause = now.since(std::mem::replace(&mut self.last_applied_at, now));
+        self.sizer.on_delivery(&Delivery { latency, backlog, final_backlog, pause, progress });
         self.latest_latency = latency;
-        if was_full && now >= self.next_probe_at && self.fixed_limit.is_none() {
-            self.probe.get_or_insert(self.groups.back().map_or(applied, |group| group.last_index));
-        }
+        self.is_probing |= was_full && now >= self.next_probe_at && self.fixed_limit.is_none();
         let all = backlog.max(final_backlog);
         Some(LatencySample {
             received_at,
@@ -315,13 +335,13 @@ mod tests {
                 let applied = Index(self.applied_at.partition_point(|at| *at <= self.now) as u64);
                 let progress = LogProgress { durable: applied, committed: applied, applied };
                 self.window.on_progress(self.now, progress);
-                while Load::default().is_below(self.window.room()) {
+                while !self.window.room(Quota::Window).is_zero() {
                     let send_time = Duration::from_micros(WRITE_BYTES * 1000 / self.bytes_per_ms);
                     self.idle_at = self.idle_at.max(self.now) + send_time;
                     self.applied_at.push(self.idle_at + self.round_trip);
                     let index = Index(self.applied_at.len() as u64);
                     let size = Load { bytes: WRITE_BYTES, entries: 1 };
-                    self.window.on_appended(self.now, index, size, self.now);
+                    self.window.on_appended(self.now, index, size, Load::default(), self.now);
                     sent_bytes += WRITE_BYTES;
                     max_latency = max_latency.max(self.idle_at.since(self.now) + self.round_trip);
                 }

@@ -14,6 +14,7 @@ mod group_commit;
 mod lineage_queue;
 mod log_queue;
 mod monitor;
+mod proposals;
 mod read_queue;
 mod replication;
 mod reports;
@@ -22,7 +23,7 @@ mod wall_clock;
 use std::mem;
 
 use raft_consensus::WriteRequest;
-use raft_model::{Batch, EntryHeader, Index, LogTime, Time};
+use raft_model::{Batch, Index, Time};
 use raft_ops::metrics::Histogram;
 use raft_storage::{MetadataUpdate, ShutdownRecord};
 
@@ -36,6 +37,7 @@ use self::log_queue::LogQueue;
 pub(crate) use self::log_queue::{STALL_TIMEOUT, WritePacing};
 use self::monitor::DiskMonitor;
 pub(crate) use self::monitor::{COMMIT_STALL_TIMEOUT, sync_problem};
+pub(crate) use self::proposals::{Appender, Proposal};
 pub(crate) use self::read_queue::{DiskRead, ReadRequester, ReadSource};
 pub(crate) use self::replication::ReplicateRequest;
 use self::replication::ReplicationBuffers;
@@ -108,26 +110,6 @@ impl Log {
 impl Log {
     pub(crate) const fn cache(&self) -> &EntryCache {
         &self.cache
-    }
-
-    /// Appends an entry that this leader proposed. If the leader executed the write before
-    /// proposing its effects, the entry gets the log time of that execution, `executed_at`.
-    pub(crate) fn append(
-        &mut self,
-        now: Time,
-        header: EntryHeader,
-        executed_at: Option<LogTime>,
-        payload: &[u8],
-    ) {
-        self.wall_clock.observe(header, now);
-        let time = executed_at.unwrap_or(header.time);
-        self.cache.append(EntryHeader { time, ..header }, payload);
-    }
-
-    /// Appends an entry that has the same term and times as the previous one.
-    #[inline]
-    pub(crate) fn append_to_run(&mut self, header: EntryHeader, payload: &[u8]) {
-        self.cache.append(header, payload);
     }
 
     /// Turns the entries appended since the last call into a batch; see [`EntryCache::seal`].

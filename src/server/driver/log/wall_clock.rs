@@ -78,7 +78,7 @@ impl Log {
         }
         let mut payload = BytesMut::new();
         offset.encode(&mut payload);
-        if consensus.try_propose_internal(EntryKind::CLOCK, payload).is_none() {
+        if self.propose_internal(consensus, EntryKind::CLOCK, &payload).is_none() {
             return false;
         }
         self.wall_clock.unrecorded.pop_front();

@@ -10,7 +10,6 @@ use raft_wire::StorageKind;
 use super::MembershipManager;
 use crate::driver::clients::{Clients, RequestError};
 use crate::driver::consensus::{INTERNAL_REQUEST_ID, RaftHandle, TokenKind, Waiter};
-use crate::driver::replica::Replica;
 
 /// How long a leader waits before it reconciles the configuration again.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(1);
@@ -56,20 +55,16 @@ impl MembershipManager {
         self.next_reconcile_at = Some(now + RECONCILE_INTERVAL);
     }
 
-    /// If a reconciliation is due, the leader updates the configuration for newly connected members
-    /// and raises the feature level if possible.
-    pub(crate) fn reconcile_if_due(&mut self, consensus: &mut RaftHandle, replica: &Replica) {
-        let is_due = self.next_reconcile_at.take_if(|at| *at <= consensus.now()).is_some();
-        if is_due && consensus.is_leader() {
-            self.reconcile_configuration(consensus);
-            self.raise_feature_level(consensus, replica);
-        }
+    /// Whether this leader should now update the configuration and raise the feature level.
+    pub(crate) fn take_due_reconciliation(&mut self, consensus: &RaftHandle) -> bool {
+        self.next_reconcile_at.take_if(|at| *at <= consensus.now()).is_some()
+            && consensus.is_leader()
     }
 
     /// Updates the configuration for a newly connected member: the member fills the vacancy
     /// reserved for its node id, or its new address is recorded. A node with in-memory storage
     /// returns with a new incarnation, which replaces the old one.
-    fn reconcile_configuration(&mut self, consensus: &mut RaftHandle) {
+    pub(crate) fn reconcile_configuration(&mut self, consensus: &mut RaftHandle) {
         let change = plan_vacancy_fill(consensus).or_else(|| plan_member_update(consensus));
         if let Some(input) = change {
             consensus.handle(input);

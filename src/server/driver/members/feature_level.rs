@@ -15,6 +15,7 @@ use raft_state::machine::settings::Settings;
 use super::MembershipManager;
 use crate::driver::clients::RequestError;
 use crate::driver::consensus::RaftHandle;
+use crate::driver::log::Log;
 use crate::driver::replica::Replica;
 
 #[derive(Debug)]
@@ -81,16 +82,21 @@ impl MembershipManager {
     }
 
     /// Raises the feature level to the highest that all members support.
-    pub(super) fn raise_feature_level(&mut self, consensus: &mut RaftHandle, replica: &Replica) {
+    pub(crate) fn raise_feature_level(
+        &mut self,
+        consensus: &mut RaftHandle,
+        log: &mut Log,
+        replica: &Replica,
+    ) {
         let current = replica.common_state().feature_level();
         let level = self.common_level(consensus);
         if level > current {
             let mut payload = BytesMut::new();
             FeatureLevel { level, version: min_version_for_level(level) }.encode(&mut payload);
-            consensus.propose_internal(EntryKind::FEATURE_LEVEL, payload);
+            log.propose_internal(consensus, EntryKind::FEATURE_LEVEL, &payload);
         }
-        // The proposal may be lost, so check again later, until the cluster has reached the highest
-        // level that this node supports.
+        // The proposal may be rejected or lost, so check again later, until the cluster has reached
+        // the highest level that this node supports.
         if current < consensus.metadata().feature_level {
             self.schedule_reconcile_later(consensus.now());
         }

@@ -231,7 +231,7 @@ impl Replica {
     pub(crate) fn propose_checkpoint(
         &mut self,
         consensus: &mut RaftHandle,
-        log: &Log,
+        log: &mut Log,
         is_snapshot_due: bool,
     ) {
         let proposal = if is_snapshot_due {
@@ -247,7 +247,9 @@ impl Replica {
         if let Some(offset) = log.offset_for_checkpoint(consensus, self.machine()) {
             offset.encode(&mut payload);
         }
-        consensus.propose_internal(EntryKind::CHECKPOINT, payload);
+        if log.propose_internal(consensus, EntryKind::CHECKPOINT, &payload).is_none() {
+            self.abandon_checkpoint(consensus.now());
+        }
     }
 
     /// See [`CheckpointTracker::abandon_proposal`].

@@ -7,6 +7,7 @@ use raft_state::machine::sessions::SessionDeadline;
 
 use super::Replica;
 use crate::driver::consensus::RaftHandle;
+use crate::driver::log::Log;
 
 /// How many sessions the leader visits before it waits for their renewals to be applied.
 const SESSIONS_PER_ROUND: usize = 1024;
@@ -45,6 +46,7 @@ impl Replica {
     pub(crate) fn renew_leases(
         &mut self,
         consensus: &mut RaftHandle,
+        log: &mut Log,
         follows_leader: bool,
         can_propose: bool,
     ) -> bool {
@@ -72,7 +74,7 @@ impl Replica {
                 last_proposed: applied.index,
             },
         };
-        self.run_renewal_round(consensus, progress)
+        self.run_renewal_round(consensus, log, progress)
     }
 
     /// On a follower, gives the leader time to renew the leases, and then assumes that it has done
@@ -100,6 +102,7 @@ impl Replica {
     fn run_renewal_round(
         &mut self,
         consensus: &mut RaftHandle,
+        log: &mut Log,
         mut progress: RenewalProgress,
     ) -> bool {
         let state = self.machine.common();
@@ -114,7 +117,7 @@ impl Replica {
             if last_active_index <= progress.start_index
                 && let Some(command) = state.lease_renewal_command(name)
             {
-                let Some(index) = consensus.try_propose_internal(EntryKind::COMMAND, command)
+                let Some(index) = log.propose_internal(consensus, EntryKind::COMMAND, &command)
                 else {
                     break;
                 };

@@ -21,9 +21,10 @@ pub(crate) const LEADERSHIP_LOST: &str =
 
 impl Replica {
     /// Validates a client's command. Returns its entry kind and the feature level that it requires.
+    #[inline(always)]
     pub(crate) fn classify_command(
         &self,
-        consensus: &RaftHandle,
+        limits: &NodeLimits,
         command: &[u8],
     ) -> Result<(EntryKind, u32), RequestError> {
         if PermissionChange::matches_tag(command) {
@@ -31,23 +32,7 @@ impl Replica {
                 PermissionChange::decode(command).map_err(InvalidCommandError::Malformed)?;
             return Ok((EntryKind::PERMISSIONS, change.feature_level()));
         }
-        Ok((EntryKind::COMMAND, self.machine.validate_command(command, consensus.limits())?))
-    }
-
-    /// Whether a command is valid at `feature_level`, and can be logged as it is.
-    #[inline]
-    pub(crate) fn is_plain_command(
-        &self,
-        command: &[u8],
-        limits: &NodeLimits,
-        feature_level: u32,
-    ) -> bool {
-        !PermissionChange::matches_tag(command)
-            && !self.needs_execution(command)
-            && self
-                .machine
-                .validate_command(command, limits)
-                .is_ok_and(|level| level <= feature_level)
+        Ok((EntryKind::COMMAND, self.machine.validate_command(command, limits)?))
     }
 
     /// Whether this command or query goes through the executor instead of being applied or served
