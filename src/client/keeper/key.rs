@@ -254,10 +254,14 @@ impl EphemeralKey {
         }
         if self.call_timeout().is_some_and(|deadline| deadline <= now) {
             let error = match self.stage {
-                Stage::Close { .. } => {
-                    ClientError::unknown(UnknownOutcomeReason::TimedOut(self.timeout), Vec::new())
-                }
-                _ => ClientError::rejected(RejectionReason::TimedOut(self.timeout), Vec::new()),
+                Stage::Close { .. } => ClientError::unknown(
+                    UnknownOutcomeReason::TimedOut(self.step_timeout()),
+                    Vec::new(),
+                ),
+                _ => ClientError::rejected(
+                    RejectionReason::TimedOut(self.step_timeout()),
+                    Vec::new(),
+                ),
             };
             self.fail_call(error, now);
         }
