@@ -283,6 +283,7 @@ fn execute_read(
 ) -> Result<ReadOutput, ReadDeferredError> {
     let &ExecutorRead { ref request, log_time, staleness, .. } = read;
     let requester = resolve_requester(request, state);
+    let mut queue_delay = None;
     let result = if !needs_execution(&request.bytes) {
         let mut page = BytesMut::new();
         state.query(&request.bytes, &mut page).expect("the query was already decoded as a scan");
@@ -292,12 +293,14 @@ fn execute_read(
         execute_etcd_read(state, read, requester.as_ref(), is_on_event_loop)
     } else {
         env.roles = requester.map(Requester::into_roles);
-        execute_redis_read(state, read, &mut env, script_engine)
+        execute_redis_read(state, read, &mut env, script_engine, &mut queue_delay)
     };
 
     let read_index = state.applied().index;
     let mut denial = take_denial(&env);
     let mut frames = BytesMut::new();
+    let lacked_memory =
+        matches!(result, Err(ExecuteReadError::Rejected(RequestError::ReplyMemoryExhausted)));
     match result {
         Ok(ReadPayload::Complete(response)) => {
             let last_part =
@@ -306,7 +309,12 @@ fn execute_read(
         }
         Ok(ReadPayload::Streamed(parts)) => {
             let response = StreamingResponse { read_index, log_time, staleness, parts };
-            return Ok(ReadOutput { reply: ReadReply::Streaming(response), denial });
+            return Ok(ReadOutput {
+                reply: ReadReply::Streaming(response),
+                denial,
+                lacked_memory,
+                queue_delay,
+            });
         }
         Err(ExecuteReadError::Rejected(error)) => {
             error.encode(request.id, &mut frames);
@@ -316,7 +324,7 @@ fn execute_read(
         }
         Err(ExecuteReadError::Deferred(reason)) => return Err(reason),
     }
-    Ok(ReadOutput { reply: ReadReply::Frames(frames), denial })
+    Ok(ReadOutput { reply: ReadReply::Frames(frames), denial, lacked_memory, queue_delay })
 }
 
 /// Returns the query without its leading tag byte.
@@ -330,6 +338,7 @@ fn execute_redis_read(
     read: &ExecutorRead,
     env: &mut ExecutionEnv,
     script_engine: Option<&mut (dyn ScriptEngine + 'static)>,
+    queue_delay: &mut Option<Duration>,
 ) -> Result<ReadPayload, ExecuteReadError> {
     let decoded = Batch::decode_with_limit(&query_body(read), read.memory_budget.bytes);
     let (batch, memory_bytes) = decoded.map_err(|reason| match reason {
@@ -343,6 +352,7 @@ fn execute_redis_read(
             ExecuteReadError::Rejected(out_of_memory_error(read.memory_budget))
         }
     })?;
+    *queue_delay = batch.express.map(|it| Duration::from_millis(it.queue_delay_ms.into()));
     env.memory_bytes = memory_bytes;
     env.max_script_time = read.max_script_time;
     (env.used_memory, env.max_memory) = read.memory_gauge;

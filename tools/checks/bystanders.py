@@ -1,4 +1,4 @@
-"""Modest clients that other clients' load must not disturb: a lock, a lease, and small writes through each port."""
+"""Modest clients that other clients' load must not disturb: a lock, a lease, and small requests through each port."""
 
 import subprocess
 import sys
@@ -16,7 +16,7 @@ sys.path.append(str(Path(__file__).resolve().parents[2] / "examples"))
 import grpc_client
 from clusters import RaftCluster
 from processes import TIMEOUT_S, clean_environment
-from writers import EtcdWriter, Outcomes, RedisWriter, Rejected, ScriptWriter, Writer
+from writers import EtcdReader, EtcdWriter, Outcomes, RedisReader, RedisWriter, Rejected, ScriptWriter, Writer
 
 from client import Client
 
@@ -39,6 +39,14 @@ class NativeWriter(Writer):
 
     def close(self) -> None:
         self.client.connection = None
+
+
+class NativeReader(NativeWriter):
+    def write(self) -> None:
+        try:
+            self.client.get(b"native")
+        except RuntimeError as error:
+            raise Rejected(error) from error
 
 
 class Lease(EtcdWriter):
@@ -77,6 +85,9 @@ def small_writers(cluster: RaftCluster) -> dict[str, Writer]:
         "redis": RedisWriter(cluster.redis_port, SMALL_BYTES),
         "script": ScriptWriter(cluster.redis_port, 1),
         "etcd": EtcdWriter("127.0.0.1", cluster.etcd_port, SMALL_BYTES),
+        "get": NativeReader(cluster),
+        "GET": RedisReader(cluster.redis_port, SMALL_BYTES),
+        "range": EtcdReader("127.0.0.1", cluster.etcd_port, SMALL_BYTES),
     }
 
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Overloads three nodes whose links are limited, while other clients hold a lock and a lease and make small writes.
+"""Overloads three nodes whose links are limited, while other clients hold a lock and a lease and make small requests.
 
 It prints one line for each measurement, with MISSED if it misses its goal. The exit code is then 1. It needs root.
 """
@@ -31,8 +31,10 @@ from writers import (
     MEASURED_S,
     VALUE_BYTES,
     WARM_UP_S,
+    EtcdReader,
     EtcdWriter,
     Outcomes,
+    RedisReader,
     RedisWriter,
     ScriptWriter,
     repeat_writes,
@@ -46,7 +48,7 @@ RECOVERY_S = 2
 MAX_RECOVERED_S = 0.2
 # A reason of `health` reports overload if its code contains this.
 OVERLOAD_CODE = "overload"
-LINK_ADVICE, CPU_ADVICE = "transfer-leader", "state machine"
+LINK_ADVICE, CPU_ADVICE, READ_ADVICE = "transfer-leader", "state machine", "large replies"
 
 BURST_CLIENTS, BURST_BYTES, LONG_DEADLINE_S = 20, 1_000_000, 60
 MAX_BURST_COPIES = 1.1
@@ -54,6 +56,7 @@ DEGRADED_CLIENTS, DEGRADED_BYTES, DEGRADED_MBIT = 2, 900_000, 10
 # The entry of a put of 100 bytes, and half of its reply.
 SMALL_PUT_BYTES = 184
 FAST_MBIT = 25_000
+TRANSFERS = 6
 SCRIPT_STEPS = 20_000_000
 PREFIX_KEYS, KEYS_PER_TXN, FILLERS = 1_000_000, 125, 16
 # The other errors of `raft-ctl bench` are rejections.
@@ -181,10 +184,10 @@ class Trial:
         is_met |= is_degraded and before["id"] != after["id"]
         self.report("health", text, is_met if is_overload or is_degraded else None)
 
-    def bench_puts(self, *flags: object, measured_s: int = MEASURED_S) -> Outcomes | None:
+    def bench_puts(self, *flags: object, measured_s: int = MEASURED_S, verb: str = "put") -> Outcomes | None:
         """The failures are attempts, because the benchmark retries. It has no result if the cluster stalls."""
         duration = ["--warm-up", 0, "--seconds", WARM_UP_S + measured_s, "--per-second"]
-        report = self.query("bench", "put", "--no-limits", *duration, *flags)
+        report = self.query("bench", verb, "--no-limits", *duration, *flags)
         if "ops" not in report:
             error = report["error"]
             self.report("acknowledged", "; ".join([error["message"], *error.get("details", [])]), False)
@@ -198,6 +201,13 @@ class Trial:
     def sustain(self, load: Callable[[], Outcomes | None]) -> None:
         capacity = capacity_per_s(self.args.rate, self.args.size, NODES)
         with self.observed((WARM_UP_S + MEASURED_S) / 2, is_overload=self.args.clients > capacity * DEADLINE_S):
+            if outcomes := load():
+                self.report_rate(outcomes, capacity)
+
+    def sustain_reads(self, load: Callable[[], Outcomes | None]) -> None:
+        # The leader sends each value once, as if it had one follower.
+        capacity = capacity_per_s(self.args.rate, self.args.size, 2)
+        with self.observed((WARM_UP_S + MEASURED_S) / 2, is_overload=True, advice=READ_ADVICE):
             if outcomes := load():
                 self.report_rate(outcomes, capacity)
 
@@ -250,6 +260,39 @@ def native(trial: Trial) -> None:
 def native_session(trial: Trial) -> None:
     """Like native, with --session."""
     trial.sustain(partial(trial.bench_puts, *large_puts(trial.args.clients, trial.args.size), "--session"))
+
+
+def redis_reads(trial: Trial) -> None:
+    """Redis clients repeat a large GET."""
+    connect = partial(RedisReader, trial.cluster.redis_port, trial.args.size)
+    connect().close()
+    trial.sustain_reads(partial(repeat_writes, partial(connect, stores=False), trial.args.readers))
+
+
+def etcd_reads(trial: Trial) -> None:
+    """etcd clients repeat the read of a large value."""
+    connect = partial(EtcdReader, "127.0.0.1", trial.cluster.etcd_port, trial.args.size)
+    connect().close()
+    trial.sustain_reads(partial(repeat_writes, partial(connect, stores=False), trial.args.readers))
+
+
+def native_reads(trial: Trial) -> None:
+    """The clients of `raft-ctl bench get` repeat a large get."""
+    trial.sustain_reads(partial(trial.bench_puts, *large_puts(trial.args.readers, trial.args.size), verb="get"))
+
+
+def transfers(trial: Trial) -> None:
+    """Like native, while `raft-ctl transfer-leader` runs repeatedly, with and without a target."""
+    with ThreadPoolExecutor(1) as pool:
+        load = large_puts(trial.args.clients, trial.args.size)
+        running = pool.submit(trial.bench_puts, *load, measured_s=TRANSFERS * WARM_UP_S)
+        for number in range(TRANSFERS):
+            time.sleep(WARM_UP_S * 0.8)
+            target = [trial.leader_status()["id"] % NODES + 1] * (number % 2)
+            start, error = time.monotonic(), trial.query("transfer-leader", *target).get("error")
+            text = f"to {target or 'any'} in {time.monotonic() - start:.1f} s {error or ''}"
+            trial.report("transfer", text, not error)
+        running.result()
 
 
 def bench(trial: Trial) -> None:
@@ -324,7 +367,7 @@ def delete_prefix(trial: Trial) -> None:
 
 SCENARIOS = {
     scenario.__name__.replace("_", "-"): scenario
-    for scenario in (burst, redis, etcd, native, native_session, bench)
+    for scenario in (burst, redis, etcd, native, native_session, redis_reads, etcd_reads, native_reads, transfers, bench)
     + (scripts, pipelines, small_puts, degraded, delete_prefix)
 }
 
@@ -341,12 +384,13 @@ def parse_arguments() -> argparse.Namespace:
     add("--directory", type=path, default=processes.TARGET, metavar="DIR", help="keep the data here (default: target)")
     add("--rate", type=float, default=DEFAULT_MBIT, metavar="MBIT", help="each node's egress (default: %(default)s)")
     add("--clients", type=int, default=400, metavar="N", help="for redis, etcd and native (default: %(default)s)")
+    add("--readers", type=int, default=100, metavar="N", help="for the scenarios with reads (default: %(default)s)")
     add("--size", type=int, default=VALUE_BYTES, metavar="BYTES", help="of their values (default: %(default)s)")
     args = parser.parse_intermixed_args()
     if unknown := [name for name in args.scenarios if name not in SCENARIOS]:
         parser.error(f"unknown scenario {unknown[0]}: choose from {', '.join(SCENARIOS)}")
-    if min(args.rate, args.clients, args.size) <= 0:
-        parser.error("--rate, --clients and --size must be positive")
+    if min(args.rate, args.clients, args.readers, args.size) <= 0:
+        parser.error("--rate, --clients, --readers and --size must be positive")
     return args
 
 

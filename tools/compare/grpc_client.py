@@ -121,7 +121,7 @@ class GrpcClient:
         self.file = self.socket.makefile("rb")
         self.stream = -1
         self.window = self.stream_window = self.initial_window = DEFAULT_WINDOW
-        settings = frame(SETTINGS, 0, 0, struct.pack(">HI", HEADER_TABLE_SIZE, 0))
+        settings = frame(SETTINGS, 0, 0, struct.pack(">HIHI", HEADER_TABLE_SIZE, 0, INITIAL_WINDOW_SIZE, MAX_WINDOW))
         credit = frame(WINDOW_UPDATE, 0, 0, struct.pack(">I", MAX_WINDOW - DEFAULT_WINDOW))
         self.socket.sendall(PREFACE + settings + credit)
 
@@ -130,7 +130,7 @@ class GrpcClient:
         self.socket.close()
 
     def call(self, method: str, body: bytes) -> bytes:
-        """Returns the response's message, which must fit into the default window."""
+        """Returns the response's message. Those of a connection may have 2 GiB in all."""
         deadline = time.monotonic() + self.timeout_s
         self.open_stream(method)
         unsent, response = memoryview(body), b""

@@ -115,6 +115,29 @@ class EtcdWriter(Writer):
         self.client = None
 
 
+class RedisReader(RedisWriter):
+    """Stores a value once, and then reads it instead of writing."""
+
+    def __init__(self, port: int, value_bytes: int, stores: bool = True) -> None:
+        super().__init__(port, value_bytes)
+        if stores:
+            self.write()
+        self.request = encoded("GET", f"redis-{value_bytes}")
+
+
+class EtcdReader(EtcdWriter):
+    """Like RedisReader."""
+
+    def __init__(self, host: str, port: int, value_bytes: int, stores: bool = True) -> None:
+        super().__init__(host, port, value_bytes)
+        if stores:
+            super().write()
+        self.request = grpc_client.framed(grpc_client.field(1, b"etcd-%d" % value_bytes))
+
+    def write(self) -> None:
+        self.call("KV/Range", self.request)
+
+
 @dataclass
 class Outcomes:
     acknowledged: int = 0

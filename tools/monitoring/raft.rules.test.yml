@@ -324,8 +324,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: raft, severity: warning}
             exp_annotations:
-              summary: 'raft gets more writes than it can take.'
-              description: 'Writes are slow, and some may be rejected. "raft-ctl health" names the resource that is too slow.'
+              summary: 'raft gets more requests than it can take.'
+              description: 'Requests are slow, and some may be rejected. "raft-ctl health" names the resource that is too slow.'
       - {eval_time: 22m, alertname: RaftProblem}
       - {eval_time: 28m, alertname: RaftOverloaded}
 

@@ -115,8 +115,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.job }} gets more writes than it can take.'
-          description: 'Writes are slow, and some may be rejected. "raft-ctl health" names the resource that is too slow.'
+          summary: '{{ $labels.job }} gets more requests than it can take.'
+          description: 'Requests are slow, and some may be rejected. "raft-ctl health" names the resource that is too slow.'
       - alert: RaftFewDescriptors
         expr: process_open_fds{job=~"raft.*"} / process_max_fds > 0.9
         for: 5m

@@ -38,6 +38,13 @@ const TRACKED_FLAG: u8 = 0x80;
 /// The first byte of a [`WaitCondition`]. No reply begins with it.
 const WAIT_TAG: u8 = b'W';
 
+/// The encoding of [`CallOutcome::Skipped`]. After the calls of a batch, it precedes
+/// [`Batch::express`].
+const SKIP_TAG: u8 = b'S';
+
+/// The feature level from which all nodes know [`Batch::express`].
+pub const EXPRESS_READS_LEVEL: u32 = 13;
+
 /// In a response, the first byte of a `redis.log` line; no reply starts with it either. After the
 /// calls of a batch, it encodes [`Batch::wants_log`].
 const LOG_LINE_TAG: u8 = b'L';
@@ -98,6 +105,15 @@ pub struct Batch {
     /// If set, the response should include a [`BatchReport`] with execution statistics and the keys
     /// that tracked calls have read.
     pub report: Option<ReportRequest>,
+    /// Set in a read that passes others at its gate. The node skips its calls with large replies.
+    pub express: Option<Express>,
+}
+
+/// What a gate says about the reads that an express batch passes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Express {
+    /// How long the oldest one has waited.
+    pub queue_delay_ms: u32,
 }
 
 /// The data that follows the outcomes in a response.
@@ -153,6 +169,8 @@ pub enum CallOutcome {
     /// A blocking command found nothing. Its client waits, and the gate resends the command when a
     /// key is ready.
     Wait(WaitCondition),
+    /// The reply is too large for an [express](Batch::express) batch.
+    Skipped,
 }
 
 /// What a blocking command waits for. If it times out, the reply is [`Reply::NullArray`].
@@ -240,7 +258,7 @@ impl Batch {
     /// `ClientRequest::execute_read`.
     pub fn encode(&self) -> Vec<u8> {
         /// An upper bound for everything except the scripts and the calls.
-        const FIXED_BYTES: usize = 32;
+        const FIXED_BYTES: usize = 40;
         let script_len =
             |script: &Script| 2 * COUNT_BYTES + script.digest.len() + script.text.len();
         let script_bytes: usize = self.scripts.iter().map(script_len).sum();
@@ -258,6 +276,10 @@ impl Batch {
         }
         if let Some(request) = self.report {
             request.encode(&mut out);
+        }
+        if let Some(express) = self.express {
+            out.put_u8(SKIP_TAG);
+            out.put_u32_le(express.queue_delay_ms);
         }
         out
     }
@@ -294,8 +316,13 @@ impl Batch {
         }
         let wants_report = source.get(reader.offset()) == Some(&REPORT_TAG);
         let report = wants_report.then(|| ReportRequest::decode(&mut reader)).transpose()?;
+        let mut express = None;
+        if source.get(reader.offset()) == Some(&SKIP_TAG) {
+            reader.u8("flag")?;
+            express = Some(Express { queue_delay_ms: reader.u32("queue delay")? });
+        }
         reader.finish()?;
-        Ok(Batch { wall_clock_ms, seed, scripts, calls, wants_log, report })
+        Ok(Batch { wall_clock_ms, seed, scripts, calls, wants_log, report, express })
     }
 }
 
@@ -316,6 +343,7 @@ impl CallOutcome {
                 out.put_u64_le(timeout_ms.try_into().unwrap_or(u64::MAX));
                 put_args(&wait.retry_command, out);
             }
+            CallOutcome::Skipped => out.put_u8(SKIP_TAG),
         }
     }
 
@@ -361,10 +389,12 @@ impl CallOutcome {
         source: &Bytes,
         read_reply: ReplyDecoder,
     ) -> Result<CallOutcome, DecodeError> {
-        if source[reader.offset()] != WAIT_TAG {
+        if !matches!(source[reader.offset()], WAIT_TAG | SKIP_TAG) {
             return read_reply(reader, source).map(CallOutcome::Reply);
         }
-        reader.u8("outcome")?;
+        if reader.u8("outcome")? == SKIP_TAG {
+            return Ok(CallOutcome::Skipped);
+        }
         let kind = MapKind::decode(reader)?;
         let keys = read_args(reader, source)?;
         let timeout = match reader.u64("timeout")? {

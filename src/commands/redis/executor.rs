@@ -16,7 +16,8 @@
 //!    nor the later calls leave effects or outcomes, and the gate resends them all. The first call
 //!    is never deferred.
 //!
-//! A [chunked](super::chunked) reply ends its batch, and the later calls are deferred.
+//! A [chunked](super::chunked) reply ends its batch, and the later calls are deferred. An
+//! [express](Batch::express) read *skips* a call with a large reply instead, and continues.
 
 mod reporter;
 
@@ -61,6 +62,9 @@ const EVENT_LOOP_BUDGET: Budget = Budget { steps: 20_000, reply_bytes: 2 << 20, 
 /// calls.
 const YIELD_AFTER_STEPS: usize = 40_000;
 const YIELD_AFTER_BYTES: usize = 1 << 20;
+
+/// What a call of an express batch may read and return.
+const MAX_EXPRESS_REPLY_BYTES: usize = 4 << 10;
 
 /// The inputs that commands need in addition to the replicated state.
 #[derive(Clone, Debug)]
@@ -291,6 +295,8 @@ impl<'a> Keyspace<'a> {
         let mut response = vec![EXECUTED_RESPONSE_TAG];
         let initial_budget = self.budget.get();
         let is_on_event_loop = matches!(mode, ExecutionMode::ReadOnEventLoop);
+        let is_express =
+            self.batch.express.is_some() && !matches!(mode, ExecutionMode::Write { .. });
         for (position, call) in self.batch.calls.iter().enumerate() {
             // The first call must get its outcome, or the gate would send the same batch for ever.
             let may_defer = position > 0;
@@ -300,7 +306,11 @@ impl<'a> Keyspace<'a> {
             self.memory.limit = self.env.memory_bytes;
             // The earlier replies are now in the response buffer, which is copied when it grows.
             self.memory.reserved.set(2 * response.len());
-            let result = self.run_within_limits(call, savepoint);
+            let result = if is_express {
+                self.run_unless_large(call, savepoint)
+            } else {
+                self.run_within_limits(call, savepoint)
+            };
             if let ExecutionMode::Write { original_store, .. } = mode
                 && result.is_err()
             {
@@ -357,6 +367,30 @@ impl<'a> Keyspace<'a> {
             }
         }
         Ok((response, None))
+    }
+
+    /// Runs a call of an express batch.
+    fn run_unless_large(
+        &mut self,
+        call: &Call,
+        savepoint: usize,
+    ) -> std::result::Result<CompletedCall, AbortError> {
+        self.budget.set(Budget { reply_bytes: MAX_EXPRESS_REPLY_BYTES, ..self.budget.get() });
+        let result = self.run_within_limits(call, savepoint);
+        let is_large = match &result {
+            Ok(CompletedCall::Outcome(CallOutcome::Reply(reply))) => {
+                reply.encoded_len() > MAX_EXPRESS_REPLY_BYTES
+            }
+            Ok(CompletedCall::Outcome(_)) => false,
+            Ok(CompletedCall::Chunked(_)) => true,
+            Err(_) => self.budget.get().reply_bytes == 0,
+        };
+        if !is_large {
+            return result;
+        }
+        // The call is counted when it runs again.
+        self.reporter.start_call(&Call::default());
+        Ok(CompletedCall::Outcome(CallOutcome::Skipped))
     }
 
     /// Runs a call whose effects start at `savepoint`, then checks the limits that apply only to a

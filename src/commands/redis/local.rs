@@ -141,6 +141,7 @@ impl LocalExecutor {
         match self.run_command(args) {
             CallOutcome::Reply(reply) => reply,
             CallOutcome::Wait(_) => Reply::NullArray,
+            CallOutcome::Skipped => unreachable!("the batch isn't express"),
         }
     }
 }

@@ -163,7 +163,7 @@ impl TestLeader {
                     _ => received.push(UPDATE_ACK),
                 }
             }
-            self.clients.on_sent(client, bytes.len());
+            self.clients.on_sent(self.now, client, bytes.len());
             self.run_until_idle(|hub, _| hub.resume_client(client));
         }
     }

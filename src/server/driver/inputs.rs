@@ -156,7 +156,7 @@ impl Driver {
                 }
             },
             DriverInput::RepliesSent { client, bytes } => {
-                let parked_reads = clients.on_sent(client, bytes);
+                let parked_reads = clients.on_sent(consensus.now(), client, bytes);
                 replica.resume_client(clients, client, parked_reads);
             }
             DriverInput::ClientDisconnected(client) => self.on_client_disconnected(client),

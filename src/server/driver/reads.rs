@@ -17,10 +17,16 @@ impl Driver {
     /// measured in reply bytes.
     pub(super) fn serve_read(&mut self, read: ClientRead) -> usize {
         let Driver { consensus, clients, replica, access, execution, .. } = self;
-        let Some(mut read) = access.admit_read(consensus, clients, replica, read) else { return 0 };
+        // A custom state machine runs its queries as jobs. Queries of the state that all state
+        // machines have in common are served here.
+        let is_job = replica.has_custom_machine() && !CommonState::is_common_query(&read.query);
+        let must_be_small = !read.is_scan && !is_job && clients.may_pass_backlog(&read);
+        let read = if must_be_small { Some(read) } else { clients.admit_read(read) };
+        let read = read.and_then(|read| access.check_read(consensus, clients, replica, read));
+        let Some(mut read) = read else { return 0 };
         let log_time = *read.log_time.get_or_insert_with(|| consensus.raft().log_time());
         if !read.is_scan && replica.is_executed_read(&read.query) {
-            return self.execute_read(read);
+            return self.execute_read(read, must_be_small);
         }
         // Wait if the read might observe a key that has expired but isn't deleted yet.
         if replica.must_defer_read(&read, log_time) {
@@ -33,11 +39,12 @@ impl Driver {
             let (streams, mut context) = self.streams_and_context();
             return streams.start_scan(&mut context, &read, staleness);
         }
-        // A custom state machine runs its queries as jobs. Queries of the state that all state
-        // machines have in common are served here.
-        if replica.has_custom_machine() && !CommonState::is_common_query(&read.query) {
+        if is_job {
             execution.queue_read(consensus, clients, read);
             return 0;
+        }
+        if must_be_small {
+            return replica.reply_if_small(consensus, clients, read);
         }
         self.reply_to_query(&read, None)
     }
@@ -61,8 +68,12 @@ impl Driver {
 
     /// Passes a read that needs execution, or is slow, to the executor. Returns the cost, like
     /// `serve_read`.
-    fn execute_read(&mut self, read: ClientRead) -> usize {
-        let memory_budget = self.memory_budget_for(&read);
+    fn execute_read(&mut self, read: ClientRead, must_be_small: bool) -> usize {
+        let memory_budget = if must_be_small {
+            MemoryBudget::FOR_SMALL_READ
+        } else {
+            self.memory_budget_for(&read)
+        };
         let Driver { consensus, clients, replica, access, snapshots, execution, capacity, .. } =
             self;
         let memory_gauge = capacity.memory_gauge(consensus, replica, snapshots);
@@ -75,7 +86,7 @@ impl Driver {
             memory_budget,
             memory_gauge,
         );
-        execution.execute_read(consensus, clients, replica, read, &request)
+        execution.execute_read(consensus, clients, replica, read, &request, must_be_small)
     }
 
     fn memory_budget_for(&self, read: &ClientRead) -> MemoryBudget {

@@ -76,8 +76,9 @@ impl Driver {
             }
             RequestBody::Scan { consistency, query } => {
                 replica.machine().validate_scan(&query)?;
-                let read = ClientRead::new(waiter, consistency, query);
-                replica.add_read(consensus, clients, ClientRead { is_scan: true, ..read })?;
+                let mut read = ClientRead::new(waiter, consistency, query);
+                read.is_scan = true;
+                replica.add_read(consensus, clients, read)?;
             }
             RequestBody::Watch { from: start_index, keys } => {
                 self.start_watch(ClientWatch { client, request_id, start_index, keys })?

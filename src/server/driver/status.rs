@@ -59,7 +59,7 @@ pub struct Metrics {
     pub failed_writes: u64,
     /// The number of writes that were rejected after, or instead of, waiting for the log.
     pub shed_writes: u64,
-    /// The resource that is too slow for the writes, if this leader is overloaded.
+    /// The resource that is too slow for the requests, if this node is overloaded.
     pub overloaded_resource: Option<OverloadedResource>,
     /// How often the node has seen a new leader, or the same leader in a new term.
     pub leader_changes: u64,
@@ -168,7 +168,7 @@ impl Driver {
             capacity.volume_problem(snapshots),
             log.commit_problem(consensus, members.role_since()),
             execution.health_problem(consensus),
-            flow.health_problem(),
+            clients.overload_problem(consensus.now()).or_else(|| flow.health_problem()),
             capacity.memory_problem(consensus, replica),
             clients.health_problem(),
             replica.replay_problem(),
@@ -274,7 +274,10 @@ impl Driver {
             write_latency: requests.write_latency.clone(),
             failed_writes: requests.failed_writes,
             shed_writes: self.flow.shed_write_count(),
-            overloaded_resource: self.flow.overloaded_resource(),
+            overloaded_resource: self.flow.overloaded_resource().or_else(|| {
+                let problem = self.clients.overload_problem(self.consensus.now());
+                problem.map(|_| OverloadedResource::Network)
+            }),
             leader_changes: self.members.leader_changes(),
             local_rejections: audit.local_rejections.clone(),
             gate_rejections: audit.gate_rejections.clone(),

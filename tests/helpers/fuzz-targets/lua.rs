@@ -89,7 +89,7 @@ fn eval(script: &'static str, script_args: &[&[u8]]) -> Result<Reply, String> {
             Err(error.to_string())
         }
         CallOutcome::Reply(reply) => Ok(reply),
-        CallOutcome::Wait(wait) => panic!("the script blocked: {wait:?}"),
+        other => panic!("the script blocked: {other:?}"),
     }
 }
 

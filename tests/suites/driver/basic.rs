@@ -472,7 +472,6 @@ fn client_that_does_not_read_replies_gets_backpressure() {
         }
     }
     assert!(produced_bytes > 1 << 20 && produced_bytes < 2 << 20, "{produced_bytes} bytes");
-    assert!(!driver.can_accept_requests(CLIENT));
     // When the client reads again, it gets the remaining replies.
     unsent_replies.iter().for_each(|replies| cluster.read_replies(leader, CLIENT, replies));
     for get in gets {

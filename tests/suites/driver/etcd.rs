@@ -59,7 +59,7 @@ pub(super) fn delete(keys: &str) -> RequestOp {
 }
 
 /// A range read. A `revision` of 0 means the latest, and a `limit` of 0 means no limit.
-fn range(keys: &str, revision: i64, limit: i64) -> RequestOp {
+pub(super) fn range(keys: &str, revision: i64, limit: i64) -> RequestOp {
     let (key, range_end) = parse_range(keys);
     let range = RangeRequest { key, range_end, revision, limit, ..RangeRequest::default() };
     RequestOp { request_range: Some(range), ..RequestOp::default() }

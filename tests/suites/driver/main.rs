@@ -16,6 +16,7 @@ mod etcd_leases;
 mod execution;
 mod expired_keys;
 mod heavy_entries;
+mod large_replies;
 mod leadership_transfer;
 mod log_corruption;
 mod log_replay;

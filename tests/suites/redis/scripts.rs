@@ -38,7 +38,7 @@ fn build_batch(commands: &[&[&str]]) -> Batch {
 fn first_reply(response: &Bytes) -> Reply {
     match CallOutcome::decode_all(response).expect("malformed response").remove(0) {
         CallOutcome::Reply(reply) => reply,
-        CallOutcome::Wait(wait) => panic!("{wait:?}"),
+        other => panic!("{other:?}"),
     }
 }
 

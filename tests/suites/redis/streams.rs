@@ -124,7 +124,7 @@ fn run_and_format(store: &mut LocalExecutor, line: &str) -> String {
 fn expect_blocked(store: &mut LocalExecutor, line: &str) -> WaitCondition {
     match store.run_command(&split_args(line)) {
         CallOutcome::Wait(wait) => wait,
-        CallOutcome::Reply(reply) => panic!("{line} got {reply:?}"),
+        other => panic!("{line} got {other:?}"),
     }
 }
 

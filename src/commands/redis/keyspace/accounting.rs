@@ -50,9 +50,8 @@ impl Keyspace<'_> {
     pub(in crate::redis) fn charge_reply_bytes(&self, len: usize) -> Result<()> {
         let budget = self.budget.get();
         let remaining = budget.reply_bytes.checked_sub(len);
-        let reply_bytes =
-            remaining.ok_or(AbortError::BudgetExhausted("reads or returns too many bytes"))?;
-        self.budget.set(Budget { reply_bytes, ..budget });
+        self.budget.set(Budget { reply_bytes: remaining.unwrap_or(0), ..budget });
+        remaining.ok_or(AbortError::BudgetExhausted("reads or returns too many bytes"))?;
         Ok(())
     }
 

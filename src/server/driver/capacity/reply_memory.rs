@@ -31,7 +31,7 @@ const MIN_RESERVE_BYTES: u64 = 24 << 20;
 const HEADROOM_DIVISOR: usize = 4;
 
 /// Lets small requests be served even if large replies hold the whole budget.
-const MIN_ALLOWANCE_BYTES: usize = 32 << 10;
+const MIN_ALLOWANCE_BYTES: usize = MemoryBudget::FOR_SMALL_READ.bytes;
 
 /// The budget is congested if earlier replies hold more than `total / CONGESTION_DIVISOR`.
 const CONGESTION_DIVISOR: usize = 16;

@@ -1,13 +1,14 @@
 //! The connected clients: their identities and their pending replies.
 //!
-//! This component applies backpressure to clients that don't read their replies: the node stops
-//! reading their requests, and *parks* (queues) the reads that it has already received. Every reply
-//! passes through here, so the component also tracks the memory that replies hold.
+//! This component applies [backpressure](backlog) to clients that don't keep up with their replies.
+//! Every reply passes through here, so it also tracks the memory that replies hold.
 
+mod backlog;
 mod denial;
 mod outcomes;
 mod request_error;
 mod requester;
+mod slow_replies;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -20,11 +21,14 @@ use raft_state::machine::checkpoint::FEATURE_LEVEL;
 use raft_state::machine::users::Permissions;
 use raft_wire::{Consistency, Reply, ReplyBody};
 
+pub(crate) use self::backlog::MAX_PASSING_REPLY_BYTES;
+use self::backlog::MAX_UNSENT_BYTES;
 pub use self::denial::Denial;
 use self::outcomes::{HeldReplies, RequestMetrics};
 pub use self::request_error::RequestError;
 pub use self::requester::ClientIdentity;
 pub use self::requester::{AuthorizeError, Requester};
+use self::slow_replies::SlowReplies;
 use super::consensus::{ClientId, DownloadKind, DriverOutput, HealthProblem, Outbox, Waiter};
 
 /// The node is low on file descriptors if at most `1 / LOW_DESCRIPTORS_DIVISOR` of those available
@@ -33,14 +37,6 @@ const LOW_DESCRIPTORS_DIVISOR: u64 = 10;
 
 /// The number of pending requests at which the node stops reading from a connection.
 pub(super) const MAX_PENDING_REQUESTS: usize = 4096;
-
-/// The size of unsent replies at which the node stops reading from a connection, and parks its
-/// reads.
-const MAX_UNSENT_BYTES: usize = 1 << 20;
-
-/// The size of unsent replies at which a connection's scans and watches pause. This leaves capacity
-/// for the responses to its other requests.
-const MAX_UNSENT_STREAM_BYTES: usize = MAX_UNSENT_BYTES / 4;
 
 /// A reply buffer that grew beyond this size isn't reused.
 const MAX_REUSED_BUFFER_BYTES: usize = 64 << 10;
@@ -62,6 +58,8 @@ pub struct ClientRead {
     pub query: Bytes,
     /// Whether the client wants all pages of a scan, one reply for each.
     pub(crate) is_scan: bool,
+    /// Whether the read has failed to pass its client's backlog.
+    is_large: bool,
     /// The log time at the first attempt to serve the read. Unless the read is stale, its response
     /// contains no key that had expired by then.
     pub log_time: Option<LogTime>,
@@ -78,6 +76,7 @@ impl ClientRead {
             consistency,
             query,
             is_scan: false,
+            is_large: false,
             log_time: None,
         }
     }
@@ -111,6 +110,7 @@ pub struct Clients {
     /// The requests that were denied in this iteration, for the audit trail.
     denials: Vec<(ClientOrigin, Denial)>,
     write_replies: HeldReplies,
+    slow_replies: SlowReplies,
     metrics: RequestMetrics,
 }
 
@@ -126,6 +126,11 @@ struct ClientState {
     pending_requests: usize,
     /// The size of the replies that haven't been written to the socket yet.
     unsent_bytes: usize,
+    /// The size of the replies that were added to a backlog, as far as it is still there.
+    excess_bytes: usize,
+    sent_bytes: u64,
+    /// For each unsent large reply to a read: `sent_bytes` at its end, and when the read arrived.
+    large_replies: VecDeque<(u64, Time)>,
     /// The remaining size of large responses that are still being encoded. It also counts towards
     /// parking reads.
     unencoded_bytes: usize,
@@ -141,6 +146,8 @@ struct ClientState {
     wants_suspect_reports: bool,
     /// Reads that wait until the replies before them are sent.
     parked_reads: VecDeque<ClientRead>,
+    /// The size of their queries.
+    parked_bytes: usize,
     /// The highest feature level whose responses the client can decode, or `None` for all levels.
     max_feature_level: Option<u32>,
     origin: ClientOrigin,
@@ -293,7 +300,7 @@ impl Clients {
     /// Removes a disconnected client, and drops its pending replies and parked reads.
     pub(crate) fn remove(&mut self, client: ClientId) {
         if let Some(state) = self.by_id.remove(&client) {
-            self.parked_bytes -= total_query_bytes(&state.parked_reads);
+            self.parked_bytes -= state.parked_bytes;
             self.held_bytes -= state.held_bytes;
         }
     }
@@ -400,52 +407,6 @@ impl Clients {
         }
     }
 
-    /// Whether a scan or watch may produce another reply for the client.
-    pub fn can_stream(&self, client: ClientId) -> bool {
-        self.by_id.get(&client).is_some_and(|state| state.unsent_bytes < MAX_UNSENT_STREAM_BYTES)
-    }
-
-    /// Whether the client has so many unsent replies that it shouldn't get a large one.
-    pub fn has_reply_backlog(&self, client: ClientId) -> bool {
-        self.by_id.get(&client).is_some_and(|state| state.unsent_bytes >= MAX_UNSENT_BYTES)
-    }
-
-    /// Whether to read more requests from the client.
-    pub fn can_accept_requests(&self, client: ClientId) -> bool {
-        self.by_id.get(&client).is_none_or(|state| {
-            state.pending_requests < MAX_PENDING_REQUESTS
-                && state.unsent_bytes < MAX_UNSENT_BYTES
-                && state.parked_reads.is_empty()
-        })
-    }
-
-    /// Returns the read if it may be served now. If the client has too many unsent replies, the
-    /// read is parked until they are sent. If the client has disconnected, the read is dropped.
-    pub(crate) fn admit_read(&mut self, read: ClientRead) -> Option<ClientRead> {
-        let state = self.by_id.get_mut(&read.client)?;
-        if state.unsent_bytes + state.unencoded_bytes < MAX_UNSENT_BYTES
-            && state.parked_reads.is_empty()
-        {
-            return Some(read);
-        }
-        self.parked_bytes += read.query.len();
-        state.parked_reads.push_back(read);
-        None
-    }
-
-    /// Records that `bytes` of the client's replies were written to the socket. Returns the parked
-    /// reads that may now be served.
-    pub fn on_sent(&mut self, client: ClientId, bytes: usize) -> VecDeque<ClientRead> {
-        let Some(state) = self.by_id.get_mut(&client) else { return VecDeque::new() };
-        self.held_bytes -= state.record_sent(bytes);
-        if state.unsent_bytes + state.unencoded_bytes < MAX_UNSENT_BYTES / 2 {
-            let parked = std::mem::take(&mut state.parked_reads);
-            self.parked_bytes -= total_query_bytes(&parked);
-            return parked;
-        }
-        VecDeque::new()
-    }
-
     pub(crate) const fn parked_bytes(&self) -> usize {
         self.parked_bytes
     }
@@ -498,6 +459,9 @@ impl ClientState {
     }
 
     const fn record_queued(&mut self, bytes: usize) {
+        if self.unsent_bytes >= MAX_UNSENT_BYTES {
+            self.excess_bytes += bytes;
+        }
         self.unsent_bytes += bytes;
         self.held_bytes += bytes;
     }
@@ -515,6 +479,9 @@ impl ClientState {
     /// this frees.
     fn record_sent(&mut self, bytes: usize) -> usize {
         self.unsent_bytes = self.unsent_bytes.saturating_sub(bytes);
+        self.excess_bytes =
+            self.excess_bytes.min(self.unsent_bytes.saturating_sub(MAX_UNSENT_BYTES));
+        self.sent_bytes += bytes as u64;
         self.chunk_offset += bytes;
         let mut freed_bytes = 0;
         while let Some(&len) = self.chunk_lens.front()
@@ -531,8 +498,4 @@ impl ClientState {
         self.held_bytes -= freed_bytes;
         freed_bytes
     }
-}
-
-fn total_query_bytes(parked: &VecDeque<ClientRead>) -> usize {
-    parked.iter().map(|read| read.query.len()).sum()
 }

@@ -103,10 +103,6 @@ impl Clients {
         self.reply_body(waiter.client, waiter.request_id, body);
     }
 
-    pub(crate) fn record_read_latency(&mut self, now: Time, read: &ClientRead) {
-        self.metrics.read_latency.record(now.since(read.received_at));
-    }
-
     pub(crate) fn reject_read(&mut self, read: &ClientRead, error: &RequestError) {
         self.reject(read.client, read.request_id, error);
     }

@@ -6,7 +6,7 @@ use raft_wire::Consistency;
 
 use super::{JobBudget, JobScheduler, RunningJob, executor, executor_request};
 use crate::driver::access::{AccessControl, audit_read};
-use crate::driver::clients::{ClientRead, Clients, RequestError};
+use crate::driver::clients::{ClientRead, Clients, MAX_PASSING_REPLY_BYTES, RequestError};
 use crate::driver::consensus::RaftHandle;
 use crate::driver::replica::Replica;
 use crate::driver::service::{
@@ -22,7 +22,8 @@ const COMPLETED_READ_COST_BYTES: usize = DEFERRED_READ_COST_BYTES / 4;
 impl JobScheduler {
     /// Executes a read against the current state. A slow read is queued for a job instead, and a
     /// read that would observe an expired key is deferred until an entry has deleted or hidden the
-    /// key. Returns the cost, expressed in reply bytes.
+    /// key. A read that `must_be_small` is parked if it is large or slow. Returns the cost, expressed
+    /// in reply bytes.
     pub(crate) fn execute_read(
         &mut self,
         consensus: &mut RaftHandle,
@@ -30,8 +31,11 @@ impl JobScheduler {
         replica: &mut Replica,
         read: ClientRead,
         request: &ExecutorRead,
+        must_be_small: bool,
     ) -> usize {
         match executor(replica).try_read(request) {
+            Ok(output) if must_be_small && !is_small(&output) => clients.park_large_read(read),
+            Err(TryReadError::TooSlow) if must_be_small => clients.park_large_read(read),
             Ok(output) => {
                 return COMPLETED_READ_COST_BYTES
                     + self.send_read_reply(consensus, clients, replica, &read, output);
@@ -119,25 +123,35 @@ impl JobScheduler {
         clients: &mut Clients,
         replica: &Replica,
         read: &ClientRead,
-        ReadOutput { reply, denial }: ReadOutput,
+        ReadOutput { reply, denial, queue_delay, .. }: ReadOutput,
     ) -> usize {
         match denial {
             Some(denial) => clients.record_denial(read.client, denial),
             None => audit_read(consensus.outbox(), clients, replica, read),
         }
-        clients.record_read_latency(consensus.now(), read);
-        match reply {
+        if let Some(delay) = queue_delay {
+            clients.on_gate_queue_delay(consensus.now(), delay);
+        }
+        let (reply_bytes, encoded_bytes) = match reply {
             ReadReply::Frames(frames) => {
                 let len = frames.len();
                 clients.reply_with_frames(read.client, frames);
-                len
+                (len, len)
             }
             ReadReply::Streaming(response) => {
+                let len = response.parts.remaining_bytes();
                 self.start_streaming_response(consensus.outbox(), clients, replica, read, response);
-                0
+                (len, 0)
             }
-        }
+        };
+        clients.on_read_served(consensus.now(), read, reply_bytes);
+        encoded_bytes
     }
+}
+
+fn is_small(output: &ReadOutput) -> bool {
+    matches!(&output.reply, ReadReply::Frames(frames) if frames.len() <= MAX_PASSING_REPLY_BYTES)
+        && !output.lacked_memory
 }
 
 pub(crate) fn to_executor_read(

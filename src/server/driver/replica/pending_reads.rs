@@ -222,23 +222,17 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::driver::ClientId;
+    use crate::driver::consensus::{ClientId, Waiter};
 
     fn read(request_id: u64, deadline_ns: u64) -> ClientRead {
-        ClientRead {
-            client: ClientId(1),
-            request_id,
-            received_at: Time::ZERO,
-            deadline: Time::from_nanos(deadline_ns),
-            consistency: Consistency::Linearizable,
-            query: Bytes::new(),
-            is_scan: false,
-            log_time: None,
-        }
+        let deadline = Time::from_nanos(deadline_ns);
+        let waiter = Waiter { client: ClientId(1), request_id, received_at: Time::ZERO, deadline };
+        ClientRead::new(waiter, Consistency::Linearizable, Bytes::new())
     }
 
-    fn lease_read(read: ClientRead) -> ClientRead {
-        ClientRead { consistency: Consistency::Lease, ..read }
+    fn lease_read(mut read: ClientRead) -> ClientRead {
+        read.consistency = Consistency::Lease;
+        read
     }
 
     /// A read whose first attempt was at this log time.

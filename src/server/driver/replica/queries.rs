@@ -1,5 +1,7 @@
 //! Runs a query against the current state and encodes the reply.
 
+use std::sync::Arc;
+
 use bytes::BytesMut;
 use raft_model::DecodeError;
 use raft_state::machine::Error;
@@ -7,8 +9,16 @@ use raft_state::machine::users::{PRIVILEGES_FEATURE_LEVEL, Permissions, UserQuer
 use raft_wire::start_read_reply;
 
 use super::Replica;
-use crate::driver::clients::{ClientRead, Clients, RequestError};
+use crate::driver::clients::{
+    ClientRead, Clients, MAX_PASSING_REPLY_BYTES, RequestError, Requester,
+};
 use crate::driver::consensus::RaftHandle;
+
+/// What a response depends on besides the query.
+struct Reader {
+    legacy_level: Option<u32>,
+    requester: Option<Arc<Requester>>,
+}
 
 impl Replica {
     /// Whether this query goes through the `Executor`, because it needs execution or is slow.
@@ -28,58 +38,95 @@ impl Replica {
         job_response: Option<Result<BytesMut, Error>>,
         max_bytes: usize,
     ) -> usize {
-        let log_time = read.log_time.expect("a read has a log time once it is being served");
-        let client_level = clients.legacy_feature_level(read.client);
-        let machine = self.machine();
-        // The state machine may have applied more than the index that the read waited for.
-        let read_index = machine.common().applied().index;
-        let permissions = machine.common().permissions();
-        let requester = (permissions.is_enabled() || UserQuery::matches_tag(&read.query))
-            .then(|| clients.requester(read.client, permissions));
-        let user = requester.as_ref().and_then(|requester| requester.user());
-        let staleness = consensus.staleness();
-        let mut reply_len = 0;
-        let mut succeeded = false;
+        let reader = self.reader(clients, read);
+        let (mut reply_len, mut succeeded) = (0, false);
         clients.reply(read.client, |out| {
-            let frame_start = out.len();
-            let frame = start_read_reply(read.request_id, read_index, log_time, staleness, out);
-            let body_start = out.len();
-            let is_old_client = client_level.is_some_and(|level| level < PRIVILEGES_FEATURE_LEVEL);
-            let result = if let Some(response) = job_response {
-                response.map(|response| out.extend_from_slice(&response))
-            } else if is_old_client && Permissions::is_query(&read.query) {
-                permissions.without_privileges().encode_response(out);
-                Ok(())
-            } else {
-                machine.query(user, &read.query, out)
-            };
-            let is_too_new = |level| level < machine.response_feature_level(&out[body_start..]);
-            match result {
-                Ok(()) if client_level.is_some_and(is_too_new) => {
-                    out.truncate(frame_start);
-                    RequestError::ResponseTooNew.encode(read.request_id, out);
-                }
-                // These responses are small enough to build before checking their size. Reallocate
-                // so that the buffer doesn't retain the memory.
-                Ok(()) if out.len() - body_start > max_bytes => {
-                    *out = BytesMut::from(&out[..frame_start]);
-                    RequestError::ReplyMemoryExhausted.encode(read.request_id, out);
-                }
-                Ok(()) => {
-                    frame.finish(out);
-                    succeeded = true;
-                }
-                Err(error) => {
-                    out.truncate(frame_start);
-                    map_query_error(error).encode(read.request_id, out);
-                }
-            }
-            reply_len = out.len() - frame_start;
+            let start = out.len();
+            succeeded = self.encode_reply(consensus, read, &reader, job_response, max_bytes, out);
+            reply_len = out.len() - start;
         });
         if succeeded {
-            clients.record_read_latency(consensus.now(), read);
+            clients.on_read_served(consensus.now(), read, reply_len);
         }
         reply_len
+    }
+
+    /// Like `reply_to_query`, for a read that may pass its client's backlog. It is parked if its
+    /// reply turns out to be large.
+    pub(crate) fn reply_if_small(
+        &self,
+        consensus: &RaftHandle,
+        clients: &mut Clients,
+        read: ClientRead,
+    ) -> usize {
+        let (reader, mut frames) = (self.reader(clients, &read), BytesMut::new());
+        let succeeded = self.encode_reply(consensus, &read, &reader, None, usize::MAX, &mut frames);
+        let reply_len = frames.len();
+        if reply_len > MAX_PASSING_REPLY_BYTES {
+            clients.park_large_read(read);
+            return reply_len;
+        }
+        clients.reply_with_frames(read.client, frames);
+        if succeeded {
+            clients.on_read_served(consensus.now(), &read, reply_len);
+        }
+        reply_len
+    }
+
+    fn reader(&self, clients: &mut Clients, read: &ClientRead) -> Reader {
+        let permissions = self.common_state().permissions();
+        Reader {
+            legacy_level: clients.legacy_feature_level(read.client),
+            requester: (permissions.is_enabled() || UserQuery::matches_tag(&read.query))
+                .then(|| clients.requester(read.client, permissions)),
+        }
+    }
+
+    /// Returns whether the reply is a response, and not a rejection.
+    #[inline]
+    fn encode_reply(
+        &self,
+        consensus: &RaftHandle,
+        read: &ClientRead,
+        reader: &Reader,
+        job_response: Option<Result<BytesMut, Error>>,
+        max_bytes: usize,
+        out: &mut BytesMut,
+    ) -> bool {
+        let log_time = read.log_time.expect("a read has a log time once it is being served");
+        let (machine, frame_start) = (self.machine(), out.len());
+        // The state machine may have applied more than the index that the read waited for.
+        let read_index = machine.common().applied().index;
+        let frame =
+            start_read_reply(read.request_id, read_index, log_time, consensus.staleness(), out);
+        let body_start = out.len();
+        let is_old_client = reader.legacy_level.is_some_and(|it| it < PRIVILEGES_FEATURE_LEVEL);
+        let result = if let Some(response) = job_response {
+            response.map(|response| out.extend_from_slice(&response))
+        } else if is_old_client && Permissions::is_query(&read.query) {
+            machine.common().permissions().without_privileges().encode_response(out);
+            Ok(())
+        } else {
+            machine.query(reader.requester.as_deref().and_then(Requester::user), &read.query, out)
+        };
+        let is_too_new = |level| level < machine.response_feature_level(&out[body_start..]);
+        let error = match result {
+            Ok(()) if reader.legacy_level.is_some_and(is_too_new) => RequestError::ResponseTooNew,
+            // These responses are small enough to build before checking their size. Reallocate so
+            // that the buffer doesn't retain the memory.
+            Ok(()) if out.len() - body_start > max_bytes => {
+                *out = BytesMut::from(&out[..frame_start]);
+                RequestError::ReplyMemoryExhausted
+            }
+            Ok(()) => {
+                frame.finish(out);
+                return true;
+            }
+            Err(error) => map_query_error(error),
+        };
+        out.truncate(frame_start);
+        error.encode(read.request_id, out);
+        false
     }
 }
 

@@ -14,6 +14,10 @@ pub struct MemoryBudget {
 }
 
 impl MemoryBudget {
+    /// What a small read gets even if large replies hold all memory.
+    pub(crate) const FOR_SMALL_READ: MemoryBudget =
+        MemoryBudget { bytes: 32 << 10, free_bytes: 32 << 10, can_grow: true };
+
     /// Whether a reply of this size must wait until earlier replies have been read.
     pub const fn must_defer_reply(self, reply_bytes: usize) -> bool {
         self.free_bytes < self.bytes && self.free_bytes < reply_bytes

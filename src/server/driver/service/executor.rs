@@ -70,6 +70,10 @@ pub struct ReadOutput {
     pub reply: ReadReply,
     /// Why the read or a part of it was denied, if it was.
     pub denial: Option<Denial>,
+    /// Whether the reply is a rejection that a larger memory budget might have avoided.
+    pub lacked_memory: bool,
+    /// How long other reads have waited behind large replies, if the sender has said so.
+    pub queue_delay: Option<Duration>,
 }
 
 #[derive(Debug)]

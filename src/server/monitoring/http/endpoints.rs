@@ -42,7 +42,7 @@ const SHED_WRITES: Metric = Metric::new(
 );
 const OVERLOADED: Metric = Metric::new(
     "raft_overloaded",
-    "1 while this leader gets more writes than the resource can take.",
+    "1 while this node gets more requests than the resource can take.",
 );
 const DENIED_REQUESTS: Metric = Metric::new(
     "raft_denied_requests_total",

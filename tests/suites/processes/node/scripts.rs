@@ -58,7 +58,7 @@ impl ScriptClient {
         let ReplyBody::Done { answer: response, .. } = &body else { panic!("{body:?}") };
         let reply = |outcome| match outcome {
             CallOutcome::Reply(reply) => reply,
-            CallOutcome::Wait(wait) => panic!("{wait:?}"),
+            other => panic!("{other:?}"),
         };
         CallOutcome::decode_all(response)
             .expect("the response should decode")

@@ -23,6 +23,7 @@ fn format_outcome(outcome: &CallOutcome) -> (Value, String) {
             let keys: Vec<_> = wait.keys.iter().map(|key| Blob(key)).collect();
             (json!({ "waits_for": keys }), "(waits)".to_owned())
         }
+        CallOutcome::Skipped => (Value::Null, "(skipped)".to_owned()),
     }
 }
 

@@ -63,7 +63,7 @@ use self::outbox::Outboxes;
 use self::registry::Registries;
 use self::sentinel::{Sentinel, fail_over_sentinel_clients, reconnect_clients_of_replica};
 pub(crate) use self::types::{Batch, BatchKind, BatchWeight, WorkItem};
-use self::types::{ClientId, behind_slow_calls_reply, timed_out_reply};
+use self::types::{ClientId, behind_others_reply, timed_out_reply};
 pub(crate) use self::users::UserId;
 use crate::cluster::{ClusterHealth, ClusterInfo, RosterUpdate};
 
@@ -199,12 +199,19 @@ impl Gate {
         let work = match logins {
             Some(logins) => logins,
             None => {
-                let batch = self.outboxes.poll_read(user)?;
+                let batch = self.outboxes.poll_read(user, &self.env)?;
                 self.outboxes.seal_batch(batch, &self.env)
             }
         };
         self.clients.counters_mut().read_batches += 1;
         Some(work)
+    }
+
+    /// Takes a read batch that should pass the others; see `outbox/reads.rs`.
+    pub(crate) fn poll_express_read(&mut self, user: UserId) -> Option<WorkItem> {
+        let batch = self.outboxes.poll_express_read(user, &self.env)?;
+        self.clients.counters_mut().read_batches += 1;
+        Some(self.outboxes.seal_batch(batch, &self.env))
     }
 
     /// Fails the logins and batches that timed out before they were sent, and fires the expired
@@ -217,9 +224,10 @@ impl Gate {
                 .outboxes
                 .writes_delayed_at()
                 .is_some_and(|at| at + self.env.timeout() >= now.time);
-            let is_slow = batch.weight() == BatchWeight::Slow && !lacked_leader;
-            let reply = if is_slow {
-                behind_slow_calls_reply()
+            let is_behind_others = batch.weight() == BatchWeight::Slow
+                || (batch.kind == BatchKind::Read && batch.is_bulk);
+            let reply = if is_behind_others && !lacked_leader {
+                behind_others_reply(batch.kind)
             } else {
                 timed_out_reply(self.env.health())
             };

@@ -7,7 +7,7 @@
 //! second round trip.
 //!
 //! Any other batch consists of calls. The leader may stop partway, for example when the replies are
-//! large. The remaining calls are then resent.
+//! large. The remaining calls are then resent, and so are those that an express batch has skipped.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use raft_wire::{RejectionCause, RejectionCode};
 
 use super::Gate;
 use super::clients::ClientState;
-use super::types::{Batch, BatchCommand, BatchKind, ClientId, behind_slow_calls_reply};
+use super::types::{Batch, BatchCommand, BatchKind, ClientId, behind_others_reply};
 use super::users::UserId;
 
 /// The properties that resent commands inherit from their original batch.
@@ -27,13 +27,68 @@ pub(super) struct ResendContext {
     pub(super) user: UserId,
     pub(super) kind: BatchKind,
     pub(super) deadline: Time,
+    pub(super) linger_deadline: Time,
+    /// Whether the commands are reads that wait for their turn, instead of going express.
+    pub(super) is_bulk_read: bool,
+}
+
+impl ResendContext {
+    pub(super) fn of(batch: &Batch) -> ResendContext {
+        let Batch { user, kind, deadline, linger_deadline, is_bulk, .. } = *batch;
+        let is_bulk_read = is_bulk && kind == BatchKind::Read;
+        ResendContext { user, kind, deadline, linger_deadline, is_bulk_read }
+    }
+
+    pub(super) const fn as_executed(self) -> ResendContext {
+        ResendContext {
+            kind: BatchKind::Executed,
+            linger_deadline: Time::ZERO,
+            is_bulk_read: false,
+            ..self
+        }
+    }
+}
+
+/// The commands that must follow a call which an express batch has skipped, including that call.
+#[derive(Default)]
+pub(super) struct SkippedCommands {
+    commands: Vec<(ClientId, BatchCommand)>,
+    clients: BTreeSet<ClientId>,
+}
+
+impl SkippedCommands {
+    #[inline]
+    pub(super) fn has_client(&self, id: ClientId) -> bool {
+        !self.commands.is_empty() && self.clients.contains(&id)
+    }
+
+    pub(super) fn push(&mut self, id: ClientId, command: BatchCommand) {
+        self.clients.insert(id);
+        self.commands.push((id, command));
+    }
+
+    /// Returns the commands of the other clients.
+    pub(super) fn take_their_commands(
+        &mut self,
+        commands: impl Iterator<Item = (ClientId, BatchCommand)>,
+    ) -> Vec<(ClientId, BatchCommand)> {
+        let (theirs, others) = commands.partition::<Vec<_>, _>(|(id, _)| self.has_client(*id));
+        self.commands.extend(theirs);
+        others
+    }
 }
 
 impl Gate {
+    pub(super) fn resend_skipped(&mut self, context: ResendContext, skipped: SkippedCommands) {
+        if !skipped.commands.is_empty() {
+            let context = ResendContext { is_bulk_read: true, ..context };
+            self.resend_together(context, skipped.commands, None);
+        }
+    }
+
     /// Resends the commands of a rejected direct batch, for the leader to execute.
     pub(super) fn resend_as_calls(&mut self, batch: Batch) {
-        let context =
-            ResendContext { user: batch.user, kind: BatchKind::Executed, deadline: batch.deadline };
+        let context = ResendContext::of(&batch).as_executed();
         self.resend_remaining(context, batch.into_commands().collect(), &BTreeSet::new());
     }
 
@@ -79,6 +134,7 @@ impl Gate {
         // No other command may join, since it would have to wait for all of these calls.
         batch.is_closed = true;
         batch.slow_call_time = slow_call_time;
+        (batch.is_bulk, batch.linger_deadline) = (context.is_bulk_read, context.linger_deadline);
         let max_output_bytes = self.clients.max_output_bytes();
         let min_useful_deadline = now + self.env.min_useful_time();
         // The clients that still have a pending call, which their later replies must follow.
@@ -105,7 +161,7 @@ impl Gate {
                     if deadline < min_useful_deadline || timed_out_clients.contains(&id) =>
                 {
                     timed_out_clients.insert(id);
-                    self.finish_call(id, job, behind_slow_calls_reply());
+                    self.finish_call(id, job, behind_others_reply(kind));
                     continue;
                 }
                 // The client must read its replies first. `resume_throttled` sends these commands

@@ -24,7 +24,7 @@ use super::caches::{effective_read_index, sole_noloop_writer};
 use super::calls::{legacy_cached_reply, reused_seq_error};
 use super::environment::ClockReading;
 use super::outbox::needs_logged_attempt;
-use super::resend::{ResendContext, may_be_command_specific};
+use super::resend::{ResendContext, SkippedCommands, may_be_command_specific};
 use super::types::{
     Batch, BatchCommand, BatchKind, ClientId, Denial, ReplySource, WorkItem, error_reply,
 };
@@ -181,17 +181,22 @@ impl Gate {
         let read_index = effective_read_index(&batch, index, &self.clients);
         let executed_count = outcomes.len();
         let is_complete = executed_count == sent_count;
-        let Batch { user, kind, deadline, .. } = batch;
-        let context = ResendContext { user, kind, deadline };
+        let context @ ResendContext { user, kind, .. } = ResendContext::of(&batch);
         let mut commands = batch.into_commands();
         // The clients that have received a reply. Only needed if calls must be resent.
         let mut served_clients = BTreeSet::new();
         // The probes that have found something to write.
         let mut attempts_to_log = Vec::new();
+        // The calls that an express batch has skipped, and the later commands of their clients.
+        let mut skipped = SkippedCommands::default();
         while let Some((id, command)) = commands.next() {
             let job = match command {
-                BatchCommand::LocalReply(reply) => {
+                BatchCommand::LocalReply(reply) if !skipped.has_client(id) => {
                     self.finish_command(id, &reply);
+                    continue;
+                }
+                BatchCommand::LocalReply(_) => {
+                    skipped.push(id, command);
                     continue;
                 }
                 BatchCommand::Job(job) => job,
@@ -200,10 +205,12 @@ impl Gate {
             let Some(outcome) = outcomes.next() else {
                 // The leader has stopped before this call.
                 let remaining = [(id, BatchCommand::Job(job))].into_iter().chain(commands);
-                self.resend_remaining(context, remaining.collect(), &served_clients);
+                let remaining = skipped.take_their_commands(remaining);
+                self.resend_remaining(context, remaining, &served_clients);
                 break;
             };
-            if let Some(call) = job.blocking_call() {
+            let outcome = if skipped.has_client(id) { CallOutcome::Skipped } else { outcome };
+            if let Some(call) = job.blocking_call().filter(|_| outcome != CallOutcome::Skipped) {
                 if let (BatchKind::Read, CallOutcome::Reply(reply)) = (kind, &outcome)
                     && needs_logged_attempt(call, reply)
                 {
@@ -236,11 +243,13 @@ impl Gate {
                 }
                 // A command wrapped in `RAFT.ONCE` (exactly-once execution) never blocks.
                 CallOutcome::Wait(_) => self.finish_command(id, &Reply::NullArray),
+                CallOutcome::Skipped => skipped.push(id, BatchCommand::Job(job)),
             }
             if !is_complete {
                 served_clients.insert(id);
             }
         }
+        self.resend_skipped(context, skipped);
         self.log_attempts(context, attempts_to_log);
     }
 
@@ -250,7 +259,7 @@ impl Gate {
         context: ResendContext,
         mut attempts: Vec<(ClientId, BatchCommand)>,
     ) {
-        let context = ResendContext { kind: BatchKind::Executed, ..context };
+        let context = context.as_executed();
         // A client with `CLIENT TRACKING NOLOOP` needs an entry of its own.
         let is_exclusive = |(id, _): &(ClientId, BatchCommand)| {
             self.clients.find(*id).is_some_and(|client| client.skips_own_writes())

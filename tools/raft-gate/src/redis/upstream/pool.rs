@@ -29,16 +29,16 @@ use crate::redis::gate::{Batch, BatchKind, BatchWeight, Gate, UserId, WorkItem};
 use crate::redis::io::Io;
 
 const DEDICATED_WRITER_COUNT: usize = 16;
-const DEDICATED_READER_COUNT: usize = 2;
+const DEDICATED_READER_COUNT: usize = 3;
 
 const SHARED_WRITER_COUNT: usize = 24;
-const SHARED_READER_COUNT: usize = 8;
+const SHARED_READER_COUNT: usize = 10;
 
 /// A batch with this many commands indicates that clients are sending continuously.
 const BUSY_BATCH_COMMANDS: usize = 8;
 
-/// The maximum number of in-flight reads per user.
-const MAX_READS_PER_USER: usize = DEDICATED_READER_COUNT;
+/// The maximum number of in-flight reads per user, besides one express batch.
+const MAX_READS_PER_USER: usize = DEDICATED_READER_COUNT - 1;
 
 /// After this time without work, a shared connection closes its socket.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -69,8 +69,9 @@ struct UserLoad {
     batch_counts: [usize; 6],
     /// Whether more than half of the shared connections are busy, for any user.
     is_pool_busy: bool,
-    /// Whether another bulk or slow batch leaves a quarter of the connections for light ones.
+    /// Whether another batch that may take long leaves about a quarter of the connections free.
     has_room_for_bulk: bool,
+    has_express_read: bool,
 }
 
 impl UserLoad {
@@ -81,6 +82,17 @@ impl UserLoad {
         let batch_count = self.batch_counts[class_index(batch)];
         (self.has_room_for_bulk || batch.weight() == BatchWeight::Light)
             .then_some(if self.is_pool_busy && batch_count > 0 { usize::MAX } else { batch_count })
+    }
+
+    fn poll_read(&self, user: UserId, gate: &mut Gate) -> Option<WorkItem> {
+        if !self.has_express_read
+            && let Some(work) = gate.poll_express_read(user)
+        {
+            return Some(work);
+        }
+        let ordinary_count = self.busy_count - usize::from(self.has_express_read);
+        (ordinary_count < MAX_READS_PER_USER && self.has_room_for_bulk)
+            .then(|| gate.poll_read(user))?
     }
 }
 
@@ -174,8 +186,7 @@ impl<T: Io> UpstreamPool<T> {
                 // a few clients share a log entry, while the full batches of many clients are sent
                 // immediately.
                 TrafficClass::Writes => gate.poll_write(user, |batch| load.in_flight(batch)),
-                TrafficClass::Reads if load.busy_count < MAX_READS_PER_USER => gate.poll_read(user),
-                TrafficClass::Reads => None,
+                TrafficClass::Reads => load.poll_read(user, gate),
             };
             let Some(work) = work else { continue };
             assert_eq!(
@@ -214,9 +225,11 @@ impl<T: Io> UpstreamPool<T> {
         let pool_size = indexes.clone().count();
         let is_pool_busy = !is_gate_user && 2 * idle_indexes.clone().count() < pool_size;
         let batches = indexes.clone().filter_map(|index| self.upstreams[index].batch());
-        let has_room_for_bulk =
-            4 * batches.filter(|batch| batch.weight() != BatchWeight::Light).count()
-                < 3 * pool_size;
+        let may_take_long = |batch: &&Batch| match traffic {
+            TrafficClass::Writes => batch.weight() != BatchWeight::Light,
+            TrafficClass::Reads => batch.calls.express.is_none(),
+        };
+        let has_room_for_bulk = 4 * batches.filter(may_take_long).count() < 3 * pool_size;
         let idle_index = idle_indexes.min_by_key(rank);
 
         let mut load = UserLoad {
@@ -225,6 +238,7 @@ impl<T: Io> UpstreamPool<T> {
             batch_counts: [0; 6],
             is_pool_busy,
             has_room_for_bulk,
+            has_express_read: false,
         };
         for upstream in indexes.map(|index| &self.upstreams[index]) {
             if upstream.is_idle() || !serves_user(upstream) {
@@ -233,6 +247,7 @@ impl<T: Io> UpstreamPool<T> {
             load.busy_count += 1;
             if let Some(batch) = upstream.batch() {
                 load.batch_counts[class_index(batch)] += 1;
+                load.has_express_read |= batch.calls.express.is_some();
             }
         }
         load

@@ -192,6 +192,6 @@ impl SimClient {
 fn first_blocked(outcomes: &[CallOutcome]) -> Option<(u32, &WaitCondition)> {
     outcomes.iter().zip(0..).find_map(|(outcome, position)| match outcome {
         CallOutcome::Wait(wait) => Some((position, wait)),
-        CallOutcome::Reply(_) => None,
+        CallOutcome::Reply(_) | CallOutcome::Skipped => None,
     })
 }

@@ -10,6 +10,7 @@
 
 mod lookahead;
 mod probes;
+mod reads;
 mod slow_calls;
 
 use std::collections::VecDeque;
@@ -23,6 +24,7 @@ use rand::{RngExt, SeedableRng};
 use self::lookahead::{SMALL_PIPELINE_BYTES, needs_other_kind};
 use self::probes::BusyQueues;
 pub(crate) use self::probes::needs_logged_attempt;
+use self::reads::EXPRESS_AFTER;
 use self::slow_calls::{MIN_SLOW_TIME, SlowCalls};
 use super::clients::{ClientState, Clients};
 use super::environment::Environment;
@@ -172,10 +174,6 @@ impl Outboxes {
         outbox.writes.remove(index)
     }
 
-    pub(crate) fn poll_read(&mut self, user: UserId) -> Option<Batch> {
-        self.by_user[user].reads.pop_front()
-    }
-
     /// Withdraws the retry of a client's blocking command, which is the client's only call. Returns
     /// false if the retry was already sent.
     pub(crate) fn withdraw(&mut self, user: UserId, id: ClientId) -> bool {
@@ -271,8 +269,7 @@ impl Outboxes {
         let user = client.user;
         let has_more_input = client.input.buffered_len() > 0;
         let is_write = matches!(kind, BatchKind::Direct | BatchKind::Executed);
-        let is_bulk =
-            is_write && command_bytes + client.input.buffered_len() > MAX_SMALL_WRITE_BYTES;
+        let is_bulk = command_bytes + client.input.buffered_len() > MAX_SMALL_WRITE_BYTES;
         // A client with `CLIENT TRACKING NOLOOP` gets no invalidations for its own writes. A change
         // notification identifies only the log entry, so that client needs an *exclusive* batch,
         // which no other client joins.
@@ -284,7 +281,7 @@ impl Outboxes {
         let queue = self.by_user[user].queue_mut(kind);
         let weight = BatchWeight::new(is_bulk, slow_call_time);
         let last_open = queue.iter().rposition(|batch| {
-            let is_same_class = batch.kind == kind && (batch.weight() == weight || !is_write);
+            let is_same_class = batch.kind == kind && batch.weight() == weight;
             // A new command mustn't inherit the fate of a batch that may never be sent.
             let is_fresh = || batch.deadline.since(env.now()) >= env.timeout() / 2;
             is_same_class
@@ -315,16 +312,17 @@ impl Outboxes {
         clients: &mut Clients,
         env: &Environment,
     ) -> &mut Batch {
-        let timeout = match kind {
-            BatchKind::Info => env.timeout() / INFO_TIMEOUT_DIVISOR,
-            BatchKind::Direct | BatchKind::Executed | BatchKind::Read => env.timeout(),
+        let (timeout, linger_time) = match kind {
+            BatchKind::Info => (env.timeout() / INFO_TIMEOUT_DIVISOR, EXPRESS_AFTER),
+            BatchKind::Read => (env.timeout(), EXPRESS_AFTER),
+            BatchKind::Direct | BatchKind::Executed => (env.timeout(), LINGER_TIME),
         };
         let batch_id = self.allocate_batch_id();
         let client = &mut clients[slot];
         client.state = ClientState::InBatch(batch_id);
         let queue = self.by_user[client.user].queue_mut(kind);
         let mut batch = Batch::new(batch_id, client.user, kind, env.now() + timeout);
-        batch.linger_deadline = env.now() + LINGER_TIME;
+        batch.linger_deadline = env.now() + linger_time;
         queue.push_back(batch);
         queue.back_mut().expect("the batch was just pushed")
     }
@@ -449,10 +447,11 @@ impl Outbox {
         self.writes.iter().chain(&self.reads).map(|batch| batch.deadline).min()
     }
 
-    /// When the next batch stops waiting for more commands.
+    /// When the next batch stops lingering.
     fn linger_deadline(&self, now: Time) -> Option<Time> {
         self.writes
             .iter()
+            .chain(&self.reads)
             .map(|batch| batch.linger_deadline)
             .filter(|deadline| *deadline > now)
             .min()

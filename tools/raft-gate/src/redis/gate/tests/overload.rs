@@ -1,6 +1,9 @@
-//! Tests the order in which an overloaded gate sends its write batches.
+//! Tests the order in which an overloaded gate sends its batches.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 
@@ -87,4 +90,78 @@ fn new_command_does_not_join_a_batch_that_stays_unsent() {
     harness.feed(early, &command);
     harness.advance_time(harness.gate.env.timeout() * 9 / 10);
     assert_eq!(harness.send(late, &command), "+OK\r\n");
+}
+
+/// A harness whose keys `small` and `large` have values, and the replies to a `GET` of each.
+fn harness_with_values() -> (Harness, [String; 2]) {
+    let (mut harness, client) = Harness::with_client();
+    harness.gate.env.on_express_reads_supported();
+    let replies = [("small", 1), ("large", 200_000)].map(|(key, bytes)| {
+        let value = "v".repeat(bytes);
+        assert_eq!(harness.call(client, &["SET", key, &value]), "+OK\r\n");
+        format!("${bytes}\r\n{value}\r\n")
+    });
+    (harness, replies)
+}
+
+#[test]
+fn small_read_that_has_waited_passes_large_replies() {
+    let (mut harness, [small, large]) = harness_with_values();
+    let clients = ["large", "large", "small", "large"].map(|key| {
+        let client = harness.connect();
+        harness.feed(client, &encode_pipeline(&format!("GET {key}")));
+        client
+    });
+    assert!(harness.gate.poll_express_read(UserId::GATE).is_none());
+    let due_at = harness.gate.next_deadline().unwrap();
+    harness.advance_time(due_at.since(harness.now.time));
+    let express = harness.gate.poll_express_read(UserId::GATE).unwrap();
+    harness.complete(express);
+    assert_eq!(clients.map(|client| harness.read_replies(client)), ["", "", &small, ""]);
+    assert!(harness.gate.poll_express_read(UserId::GATE).is_none(), "a call is skipped once");
+    assert!(clients.map(|client| harness.run_and_read(client)) == [&large, &large, "", &large]);
+}
+
+#[test]
+fn large_read_that_times_out_in_the_queue_says_why() {
+    let (mut harness, _) = harness_with_values();
+    let client = harness.connect();
+    harness.feed(client, &encode_pipeline("GET large"));
+    harness.advance_time(Duration::from_millis(50));
+    let express = harness.gate.poll_express_read(UserId::GATE).unwrap();
+    harness.complete(express);
+    harness.advance_time(harness.gate.env.timeout());
+    let reply = harness.read_replies(client);
+    assert_eq!(reply, "-LOADING timed out behind large or slow reads; nothing was done\r\n");
+}
+
+#[test]
+fn express_batches_keep_the_order_of_each_client() {
+    for seed in 0..100 {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let (mut harness, [small, large]) = harness_with_values();
+        let commands = [("GET small", &*small), ("GET large", &large), ("PING", "+PONG\r\n")];
+        let clients = [(); 5].map(|()| {
+            let (client, count) = (harness.connect(), rng.random_range(1..8));
+            let pipeline = Vec::from_iter((0..count).map(|_| commands[rng.random_range(0..3)]));
+            let input = pipeline.iter().flat_map(|(command, _)| encode_pipeline(command));
+            harness.feed(client, &Vec::from_iter(input));
+            (client, String::from_iter(pipeline.iter().map(|(_, reply)| *reply)))
+        });
+        harness.advance_time(Duration::from_millis(50));
+        let mut received = [(); 5].map(|()| String::new());
+        for _ in 0..100 {
+            harness.max_calls_per_batch = rng.random_range(1..10);
+            let gate = &mut harness.gate;
+            let express = rng.random_bool(0.7).then(|| gate.poll_express_read(UserId::GATE));
+            if let Some(work) = express.flatten().or_else(|| gate.poll_read(UserId::GATE)) {
+                harness.complete(work);
+            }
+            for ((client, _), replies) in clients.iter().zip(&mut received) {
+                *replies += &harness.read_replies(*client);
+                harness.gate.serve(client.slot, harness.now);
+            }
+        }
+        assert!(received == clients.map(|(_, expected)| expected), "seed {seed}");
+    }
 }

@@ -51,7 +51,7 @@ pub(crate) enum BatchKind {
     Info,
 }
 
-/// Writes of different weights don't share a batch.
+/// Commands of different weights don't share a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum BatchWeight {
     Light,
@@ -76,8 +76,8 @@ pub(crate) struct Batch {
     pub(in crate::redis::gate) user: UserId,
     /// When the oldest command times out.
     pub(in crate::redis::gate) deadline: Time,
-    /// When the batch stops waiting for more commands. It waits only while another batch is in
-    /// flight.
+    /// When a write batch stops waiting for more commands, which it does only while another batch
+    /// is in flight. A read batch then stops waiting for an ordinary connection.
     pub(in crate::redis::gate) linger_deadline: Time,
     pub(crate) kind: BatchKind,
     /// The session's name and the sequence number, if a client has chosen them with `RAFT.ONCE`,
@@ -91,8 +91,8 @@ pub(crate) struct Batch {
     pub(crate) report_request: ReportRequest,
     /// One item per command, in insertion order.
     pub(in crate::redis::gate) items: Vec<BatchItem>,
-    /// Whether the batch is for large commands and long pipelines. Those have batches of their own,
-    /// so that a flood of them doesn't delay the clients that write little.
+    /// Whether the batch is for large commands, large replies and long pipelines. Those have batches
+    /// of their own, so that a flood of them doesn't delay the other clients.
     pub(crate) is_bulk: bool,
     /// If the batch is for calls that are known to be slow, how long the slowest takes.
     pub(crate) slow_call_time: Option<Duration>,

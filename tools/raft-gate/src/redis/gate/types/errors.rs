@@ -4,6 +4,7 @@ use raft_client::{ClientError, RejectionReason};
 use raft_commands::redis::{ErrorCode, MEMORY_FULL, NOT_PERMITTED, Reply, VOLUME_FULL};
 use raft_wire::{HelloRejection, RejectionCause};
 
+use super::BatchKind;
 use crate::cluster::ClusterHealth;
 use crate::redis::gate::users::UserId;
 
@@ -72,8 +73,12 @@ fn unreachable_leader_reply(health: &ClusterHealth) -> Option<Reply> {
 }
 
 /// The reply to a command whose timeout was used up by earlier commands.
-pub(crate) fn behind_slow_calls_reply() -> Reply {
-    ErrorCode::Loading.reply("timed out behind slow scripts or commands; nothing was done")
+pub(crate) fn behind_others_reply(kind: BatchKind) -> Reply {
+    let others = match kind {
+        BatchKind::Read | BatchKind::Info => "large or slow reads",
+        BatchKind::Direct | BatchKind::Executed => "slow scripts or commands",
+    };
+    ErrorCode::Loading.reply(format_args!("timed out behind {others}; nothing was done"))
 }
 
 /// The reply to a command that the cluster has rejected, or whose outcome is unknown.

@@ -49,7 +49,7 @@ impl ReferenceModel {
         );
         match CallOutcome::decode_all(&result.response.unwrap().into()).unwrap().remove(0) {
             CallOutcome::Reply(reply) => reply,
-            CallOutcome::Wait(wait) => panic!("unexpected blocking outcome: {wait:?}"),
+            other => panic!("unexpected blocking outcome: {other:?}"),
         }
     }
 
