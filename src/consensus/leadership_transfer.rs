@@ -49,6 +49,8 @@ pub(super) struct LeadershipTransfer {
     catch_up: Option<TransferRound>,
     /// How often the timer may still be restarted. The last restart is reserved for the handover.
     timer_restarts_left: u32,
+    /// The target's match index when the timer last expired, or the transfer began.
+    checked_index: Index,
 }
 
 /// A round of the catch-up phase, in which the target must store the entries up to `last_index`.
@@ -88,6 +90,7 @@ impl LeadershipTransfer {
             reason,
             catch_up: None,
             timer_restarts_left: 1,
+            checked_index: Index::ZERO,
         }
     }
 
@@ -319,6 +322,10 @@ impl Raft {
 
     /// Fails the transfer, unless its target still responds and has time left to catch up.
     pub(super) fn on_transfer_timeout(&mut self) {
+        // Under overload, the entries in flight may take longer than an election timeout.
+        if self.has_requested_target_advanced() {
+            return self.timers.set(Timer::Transfer, self.now + self.config.election_timeout);
+        }
         let may_wait = self.transfer_and_target().is_some_and(|(transfer, target)| {
             transfer.catch_up.is_some()
                 && transfer.timer_restarts_left > 1
@@ -329,6 +336,18 @@ impl Raft {
         } else {
             self.abort_transfer();
         }
+    }
+
+    /// Whether the transfer's requester is still waiting, and its target has stored more entries
+    /// since the last call.
+    fn has_requested_target_advanced(&mut self) -> bool {
+        let Some((_, target)) = self.transfer_and_target() else { return false };
+        let (now, match_index) = (self.now, target.match_index);
+        self.transfer_mut().is_some_and(|transfer| {
+            std::mem::replace(&mut transfer.checked_index, match_index) < match_index
+                && transfer.give_up_at.is_some_and(|give_up_at| now < give_up_at)
+                && !transfer.must_step_down
+        })
     }
 
     /// A preferred target to switch to, if the current target wasn't named, and either declines or
@@ -364,7 +383,9 @@ impl Raft {
 
     fn start_transfer(&mut self, transfer: LeadershipTransfer) {
         let Role::Leader(leader_state) = &mut self.role else { return };
-        leader_state.transfer = Some(transfer);
+        let checked_index =
+            leader_state.peer(transfer.target).map_or(Index::ZERO, |it| it.match_index);
+        leader_state.transfer = Some(LeadershipTransfer { checked_index, ..transfer });
         self.timers.set(Timer::Transfer, self.now + self.config.election_timeout);
         if self.is_target_ready() {
             self.start_handover();

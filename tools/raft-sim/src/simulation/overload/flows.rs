@@ -4,7 +4,8 @@
 //!
 //! 1. The *oracle* tries ever smaller fixed windows, until one keeps the guarantees for overloads.
 //!    If none does, the seed is skipped.
-//! 2. With its own window, the cluster must keep them too, at nearly the oracle's throughput.
+//! 2. With its own window, the cluster must keep them too, at nearly the oracle's throughput. No
+//!    writer may starve, and a leadership transfer must succeed.
 //! 3. It must reject nothing if the writers send less than half of what the oracle achieved.
 
 use std::ops::Range;
@@ -25,6 +26,10 @@ use crate::simulation::{RunReport, Simulation, gates};
 
 const MIN_THROUGHPUT_PERCENT: u64 = 85;
 const LIGHT_LOAD_PERCENT: u64 = 45;
+
+/// A writer starves with less than this fraction of what it gets from the oracle. The shares do vary,
+/// since a window that holds all pipelines serves them by their depths.
+const MIN_SHARE_DIVISOR: u64 = 20;
 
 /// The fixed windows hold what the bottleneck takes in these times.
 const WINDOW_MILLIS: [u64; 7] = [1000, 700, 500, 350, 200, 100, 40];
@@ -88,20 +93,21 @@ pub(in crate::simulation) fn run(
         }
     };
     let (target, light_plan) = (oracle.throughput(), oracle.light_plan());
-    let window = oracle.plan().fixed_window;
+    let (window, oracle_counts) = (oracle.plan().fixed_window, oracle.counts_by_writer());
     drop(oracle);
     let light = Trial::run(scenario, light_plan, false);
-    let rejections = light.check_no_rejections();
+    let rejections = light.check_no_rejections().and(light.guarantees.clone());
     if light.sim.violation.is_some() {
         return light.sim.into_report();
     }
     drop(light);
     let mut real = Trial::run(scenario, plan.clone(), is_verbose);
-    let percent = 100 * real.throughput() / target.max(1);
+    let percent = 100 * real.throughput() / target;
     let summary = format!("{percent} % of the {target} B/s of the fixed window {window:?}");
     let throughput = ensure(percent >= MIN_THROUGHPUT_PERCENT, || format!("only {summary}"));
-    let broken = [throughput, real.guarantees, rejections].into_iter().filter_map(Result::err);
-    let broken = Vec::from_iter(broken);
+    let (shares, transfer) = (real.check_shares(&oracle_counts), real.check_transfer());
+    let checks = [throughput, shares, real.guarantees, rejections, transfer];
+    let broken = Vec::from_iter(checks.into_iter().filter_map(Result::err));
     real.sim.log_event(None, || format!("the throughput is {summary}"));
     if broken.is_empty() {
         recorder::mark("world", "flows compared");
@@ -122,8 +128,8 @@ fn find_oracle(scenario: &Scenario, plan: &FlowPlan) -> Result<Trial, Box<Simula
         let trial = Trial::run(scenario, plan, false);
         match (&trial.sim.violation, &trial.guarantees) {
             (Some(_), _) => return Err(Box::new(trial.sim)),
-            (None, Ok(())) => return Ok(trial),
-            (None, Err(_)) => last = Some(Box::new(trial.sim)),
+            (None, Ok(())) if trial.throughput() > 0 => return Ok(trial),
+            (None, _) => last = Some(Box::new(trial.sim)),
         }
     }
     Err(last.expect("there are windows"))
@@ -179,14 +185,35 @@ impl Trial {
         of_bytes.max(of_entries) / (self.period.end - self.period.start)
     }
 
+    /// How many of each writer's writes were acknowledged during the measurement.
+    fn counts_by_writer(&self) -> Vec<u64> {
+        let writers = Vec::from_iter(writers_of_sources(self.plan()));
+        let mut counts = vec![0; self.plan().writers.len()];
+        self.acknowledged()
+            .filter_map(|write| writers[write.client.0])
+            .for_each(|it| counts[it] += 1);
+        counts
+    }
+
+    fn check_shares(&self, oracle_counts: &[u64]) -> Result<(), CheckError> {
+        let counts = self.counts_by_writer();
+        let is_fair = |(count, best): (&u64, &u64)| *count >= best / MIN_SHARE_DIVISOR;
+        ensure(counts.iter().zip(oracle_counts).all(is_fair), || {
+            format!("the writers complete {counts:?} writes, instead of {oracle_counts:?}")
+        })
+    }
+
+    fn check_transfer(&mut self) -> Result<(), CheckError> {
+        self.sim.set_load_level(LoadLevel::Overloaded);
+        self.sim.run_for(FILL_TIME);
+        self.sim.check_transfer()
+    }
+
     /// The plan in which each writer sends less than half as often as in this run.
     fn light_plan(&self) -> FlowPlan {
         let mut plan = FlowPlan { fixed_window: None, ..self.plan().clone() };
-        let writers = Vec::from_iter(writers_of_sources(&plan));
-        for (position, writer) in plan.writers.iter_mut().enumerate() {
-            let is_own = |write: &&LoadWrite| writers[write.client.0] == Some(position);
-            let count = self.acknowledged().filter(is_own).count() as u64;
-            let duration = self.period.end - self.period.start;
+        let duration = self.period.end - self.period.start;
+        for (writer, count) in plan.writers.iter_mut().zip(self.counts_by_writer()) {
             writer.interval = duration * 100 / (count * LIGHT_LOAD_PERCENT).max(1);
         }
         plan

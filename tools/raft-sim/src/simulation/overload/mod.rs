@@ -10,6 +10,7 @@
 pub(super) mod flows;
 pub(super) mod history;
 mod native;
+mod operator;
 mod promises;
 mod requests;
 pub(super) mod slow_machine;
