@@ -116,6 +116,13 @@ impl LeaderState {
 }
 
 impl Raft {
+    /// Whether this leader has a transfer in progress, in either phase.
+    #[inline]
+    #[must_use]
+    pub const fn is_transferring(&self) -> bool {
+        matches!(&self.role, Role::Leader(leader_state) if leader_state.transfer.is_some())
+    }
+
     /// Handles a request to transfer leadership to the node `to`, or to the best peer if that is
     /// `None`.
     pub(super) fn transfer_leadership(

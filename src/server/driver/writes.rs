@@ -225,7 +225,8 @@ impl Driver {
         if will_reject {
             return ROOM_FOR_REJECTED_WRITES.saturating_sub(execution.queued_writes());
         }
-        flow.room(lane, quota, execution.queued_writes())
+        // A long read on the executor must not hold up direct writes.
+        flow.room(quota, execution.queued_writes(), lane == Lane::Direct && execution.is_running())
     }
 
     #[inline(always)]

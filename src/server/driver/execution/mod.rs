@@ -147,6 +147,10 @@ impl JobScheduler {
         }
     }
 
+    pub(crate) const fn is_running(&self) -> bool {
+        self.running.is_some()
+    }
+
     pub(crate) const fn is_idle(&self) -> bool {
         self.running.is_none() && self.queued_bytes == 0
     }

@@ -138,14 +138,14 @@ impl FlowControl {
 
 /// The writes in the log.
 impl FlowControl {
-    /// How much more the log takes from a lane, while the executor has yet to run `admitted` writes.
+    /// How much more the log takes, besides the `admitted` writes that the executor has yet to run.
+    /// If those `may_wait` for long, they keep only half of the window from others.
     #[inline]
-    pub(crate) fn room(&self, lane: Lane, quota: Quota, admitted: Load) -> Load {
-        let reserved = match (quota, lane) {
-            (Quota::Headroom, _) => Load::default(),
-            (Quota::Window, Lane::Executor) => admitted,
-            // The executor may be busy with a long read, which must not hold up direct writes.
-            (Quota::Window, Lane::Direct) => admitted.min(self.window.capacity(quota).part(2)),
+    pub(crate) fn room(&self, quota: Quota, admitted: Load, may_wait: bool) -> Load {
+        let reserved = match quota {
+            Quota::Headroom => Load::default(),
+            Quota::Window if may_wait => admitted.min(self.window.capacity(quota).part(2)),
+            Quota::Window => admitted,
         };
         self.window.room(quota).saturating_sub(reserved)
     }
@@ -183,6 +183,7 @@ impl FlowControl {
             committed: consensus.raft().commit_index(),
             applied: replica.applied_index(),
         };
+        self.window.is_transferring = consensus.raft().is_transferring();
         if let Some(sample) = self.window.on_progress(consensus.now(), progress) {
             self.monitor.on_applied(consensus, &sample);
         }

@@ -2,8 +2,8 @@
 //! rate. So a slow sync can't shrink it.
 //!
 //! The target is short, unless a short one would cost throughput. That is so if the *base latency*,
-//! which a write has in a nearly empty log, is long, or if there is *jitter*: pauses that the
-//! backlog doesn't explain. The simulator's fault `flows` checks the constants.
+//! which a write has in a nearly empty log, is long, or if there is *jitter*: pauses between
+//! applied writes. The simulator's fault `flows` checks the constants.
 
 use std::time::Duration;
 
@@ -20,13 +20,14 @@ const SYNCS_PER_TARGET: u32 = 5;
 /// The limits up to which those two causes raise the target. A small write should take less than a
 /// second, even if it meets a slow sync.
 pub(super) const MAX_TARGET_FOR_BASE: Duration = Duration::from_millis(580);
-const MAX_TARGET_FOR_JITTER: Duration = Duration::from_millis(450);
+const MAX_TARGET_FOR_JITTER: Duration = Duration::from_millis(400);
 
 /// A target that is raised for the base latency leaves room for the jitter within this time.
-const MAX_LATENCY: Duration = Duration::from_millis(780);
+const MAX_LATENCY: Duration = Duration::from_millis(680);
 
 /// A follower stores a frame only once it has all of it, so a slow link needs several in flight.
 const PIPELINE_BYTES: u64 = 3 * MAX_BULK_FRAME_BYTES as u64;
+const MAX_PIPELINE_TIME: Duration = Duration::from_millis(450);
 
 /// The least size, and the one that applies while writes are late.
 const INITIAL_BYTES: u64 = 64 << 10;
@@ -52,7 +53,7 @@ pub(super) struct Delivery {
     pub(super) backlog: Load,
     /// What was in the log just before it was applied. Later writes may have shared its sync.
     pub(super) final_backlog: Load,
-    /// How long nothing had been applied before it.
+    /// For how much of its latency nothing had been applied.
     pub(super) pause: Duration,
     /// What has been applied since the oldest write of `backlog` was appended, and that time span.
     pub(super) progress: (Load, Duration),
@@ -124,8 +125,10 @@ impl Sizer {
         }
         self.periods[0].rate = self.periods[0].rate.max(rate);
         // A rate that is merely below the best one makes no pause. If it counted, the jitter would
-        // grow with the window, and the window with the jitter.
-        let jitter = latency.saturating_sub(self.drain_time(backlog.max(final_backlog))).min(pause);
+        // grow with the window, and the window with the jitter. But even a pause that the backlog
+        // explains counts in part: writes that are applied all at once leave the link idle.
+        let unexplained = latency.saturating_sub(self.drain_time(backlog.max(final_backlog)));
+        let jitter = unexplained.clamp(pause / 2, pause);
         self.periods[0] = self.periods[0].max(Peaks { rate, latency, jitter });
         self.base_samples.iter_mut().flatten().for_each(|(base, _)| *base = latency.min(*base));
         self.target = self.target_latency();
@@ -148,7 +151,7 @@ impl Sizer {
     /// Starts a new period if the current one, which is this old, is over. Returns whether it was.
     pub(super) fn end_period_after(&mut self, age: Duration) -> bool {
         let period =
-            if self.has_late_writes() { SHORT_PERIOD + 2 * self.target } else { LONG_PERIOD };
+            if self.has_late_writes() { SHORT_PERIOD + 3 * self.target } else { LONG_PERIOD };
         if age >= period {
             self.periods = [Peaks::default(), self.periods[0]];
             self.limit = self.limit.min(self.best_limit());
@@ -165,7 +168,8 @@ impl Sizer {
             .min(MAX_LATENCY.saturating_sub(jitter));
         let for_jitter = (QUEUEING_DELAY + 2 * jitter).min(MAX_TARGET_FOR_JITTER);
         // A write that arrives during a sync waits for two, however small the window is.
-        (QUEUEING_DELAY + base + fixed).max(for_base).max(for_jitter)
+        let least = (QUEUEING_DELAY + base + fixed).min(MAX_TARGET_FOR_BASE);
+        least.max(QUEUEING_DELAY + base).max(for_base).max(for_jitter)
     }
 
     fn limit_for(&self, rate: Load) -> Load {
@@ -179,7 +183,7 @@ impl Sizer {
             return self.target;
         }
         let pipeline_time = SECOND.mul_f64(PIPELINE_BYTES as f64 / rate.bytes as f64);
-        self.target.max(pipeline_time.min(MAX_TARGET_FOR_JITTER))
+        self.target.max(pipeline_time.min(MAX_PIPELINE_TIME))
     }
 
     fn best_limit(&self) -> Load {

@@ -21,6 +21,10 @@ const HEADROOM_DIVISOR: u64 = 4;
 /// A probe narrows the window and the headroom to this fraction of the window.
 const PROBE_DIVISOR: u64 = 32;
 
+/// A leadership transfer narrows the window to this fraction, so that its target can store and apply
+/// what is in flight.
+const TRANSFER_DIVISOR: u64 = 3;
+
 /// Probes are this many target latencies apart. Each leaves the log idle for less than one.
 const PROBE_PERIOD: u32 = 20;
 
@@ -102,6 +106,7 @@ pub(super) struct Window {
     groups: VecDeque<WriteGroup>,
     progress: LogProgress,
     is_probing: bool,
+    pub(super) is_transferring: bool,
     next_probe_at: Time,
     is_stalled: bool,
     latest_latency: Duration,
@@ -120,6 +125,7 @@ impl Window {
             groups: VecDeque::new(),
             progress: LogProgress::default(),
             is_probing: false,
+            is_transferring: false,
             next_probe_at: Time::ZERO,
             is_stalled: false,
             latest_latency: Duration::ZERO,
@@ -165,6 +171,7 @@ impl Window {
         match quota {
             _ if self.is_stalled => Load::default(),
             _ if self.is_probing => self.limit().part(PROBE_DIVISOR),
+            Quota::Window if self.is_transferring => self.limit().part(TRANSFER_DIVISOR),
             Quota::Window => self.limit(),
             Quota::Headroom => self.limit().part(HEADROOM_DIVISOR),
         }
@@ -174,7 +181,9 @@ impl Window {
     #[inline]
     pub(super) fn room(&self, quota: Quota) -> Load {
         self.capacity(quota).saturating_sub(match quota {
-            Quota::Window => self.in_flight.saturating_sub(self.in_headroom),
+            // Small writes could fill all of such a narrow window, and the probe would never end.
+            Quota::Window if self.is_probing => self.in_flight.saturating_sub(self.in_headroom),
+            Quota::Window => self.in_flight,
             Quota::Headroom => self.in_headroom,
         })
     }
@@ -276,7 +285,7 @@ impl Window {
         let WriteGroup { backlog, backlog_start: (applied_before, since), stages, .. } = newest?;
         let latency = now.since(stages.appended_at);
         let progress = (self.applied_total.saturating_sub(applied_before), now.since(since));
-        let pause = now.since(std::mem::replace(&mut self.last_applied_at, now));
+        let pause = now.since(std::mem::replace(&mut self.last_applied_at, now)).min(latency);
         self.sizer.on_delivery(&Delivery { latency, backlog, final_backlog, pause, progress });
         self.latest_latency = latency;
         self.is_probing |= was_full && now >= self.next_probe_at && self.fixed_limit.is_none();

@@ -31,6 +31,9 @@ const LIGHT_LOAD_PERCENT: u64 = 45;
 /// since a window that holds all pipelines serves them by their depths.
 const MIN_SHARE_DIVISOR: u64 = 20;
 
+/// With fewer writes, the oracle has nearly starved the writer too.
+const MIN_COMPARED_WRITES: u64 = 60;
+
 /// The fixed windows hold what the bottleneck takes in these times.
 const WINDOW_MILLIS: [u64; 7] = [1000, 700, 500, 350, 200, 100, 40];
 
@@ -197,7 +200,9 @@ impl Trial {
 
     fn check_shares(&self, oracle_counts: &[u64]) -> Result<(), CheckError> {
         let counts = self.counts_by_writer();
-        let is_fair = |(count, best): (&u64, &u64)| *count >= best / MIN_SHARE_DIVISOR;
+        let is_fair = |(count, best): (&u64, &u64)| {
+            *count >= best / MIN_SHARE_DIVISOR || *best < MIN_COMPARED_WRITES
+        };
         ensure(counts.iter().zip(oracle_counts).all(is_fair), || {
             format!("the writers complete {counts:?} writes, instead of {oracle_counts:?}")
         })
