@@ -277,6 +277,7 @@ impl FlowControl {
             }
         }
         self.monitor.rejected_writes += 1;
+        self.window.on_rejection();
         error
     }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use raft_model::{Index, Time};
 
 use super::Load;
-use super::sizing::{Delivery, LONG_PERIOD, MAX_TARGET_FOR_BASE, Sizer};
+use super::sizing::{Delivery, LONG_PERIOD, MAX_TARGET_FOR_BASE, QUEUEING_DELAY, Sizer};
 
 /// A group ends at this fraction of the window, so that the window opens gradually.
 const GROUPS_PER_WINDOW: u64 = 8;
@@ -21,9 +21,13 @@ const HEADROOM_DIVISOR: u64 = 4;
 /// A probe narrows the window and the headroom to this fraction of the window.
 const PROBE_DIVISOR: u64 = 32;
 
-/// A leadership transfer narrows the window to this fraction, so that its target can store and apply
-/// what is in flight.
-const TRANSFER_DIVISOR: u64 = 3;
+/// The window narrows to this fraction while a transfer's target has to catch up, and while a flood
+/// of rejections leaves little of the link to the entries.
+const NARROW_DIVISOR: u64 = 4;
+
+/// The size of a rejection, and the time in which its effect on the window halves.
+const REJECTION_BYTES: u64 = 48;
+const REJECTION_HALF_LIFE: Duration = Duration::from_millis(250);
 
 /// Probes are this many target latencies apart. Each leaves the log idle for less than one.
 const PROBE_PERIOD: u32 = 20;
@@ -107,6 +111,8 @@ pub(super) struct Window {
     progress: LogProgress,
     is_probing: bool,
     pub(super) is_transferring: bool,
+    /// The size of the recent rejections, and when that was last halved.
+    rejections: (u64, Time),
     next_probe_at: Time,
     is_stalled: bool,
     latest_latency: Duration,
@@ -126,6 +132,7 @@ impl Window {
             progress: LogProgress::default(),
             is_probing: false,
             is_transferring: false,
+            rejections: (0, Time::ZERO),
             next_probe_at: Time::ZERO,
             is_stalled: false,
             latest_latency: Duration::ZERO,
@@ -171,10 +178,20 @@ impl Window {
         match quota {
             _ if self.is_stalled => Load::default(),
             _ if self.is_probing => self.limit().part(PROBE_DIVISOR),
-            Quota::Window if self.is_transferring => self.limit().part(TRANSFER_DIVISOR),
+            Quota::Window if self.is_transferring || self.is_flooded() => {
+                self.limit().part(NARROW_DIVISOR)
+            }
             Quota::Window => self.limit(),
             Quota::Headroom => self.limit().part(HEADROOM_DIVISOR),
         }
+    }
+
+    pub(super) const fn on_rejection(&mut self) {
+        self.rejections.0 += REJECTION_BYTES;
+    }
+
+    fn is_flooded(&self) -> bool {
+        self.rejections.0 > self.limit().bytes / 2
     }
 
     /// The part of the capacity that is unused.
@@ -196,7 +213,8 @@ impl Window {
     pub(super) fn expected_latency(&self, now: Time) -> Duration {
         let Some(oldest) = self.groups.front() else { return Duration::ZERO };
         let latency = self.latest_latency.max(now.since(oldest.stages.appended_at));
-        latency.min(self.sizer.max_usual_latency())
+        // A flood delays the entries, and must not make yet more writes expire at once.
+        latency.min(if self.is_flooded() { QUEUEING_DELAY } else { self.sizer.max_usual_latency() })
     }
 
     /// Records that writes were appended, up to `last_index`.
@@ -250,6 +268,9 @@ impl Window {
             .for_each(|group| group.stages.committed_at = Some(now));
         if self.sizer.end_period_after(now.since(self.period_start)) {
             self.period_start = now;
+        }
+        if now.since(self.rejections.1) >= REJECTION_HALF_LIFE {
+            self.rejections = (self.rejections.0 / 2, now);
         }
         let sample = self.take_applied_groups(now);
         let age = self.groups.front().map(|oldest| now.since(oldest.stages.appended_at));
@@ -393,6 +414,19 @@ mod tests {
             link.run_ms(1);
             assert!(link.window.limit().bytes >= before * 9 / 10, "{:?}", link.window.limit());
         }
+    }
+
+    #[test]
+    fn flood_of_rejections_narrows_the_window_until_it_is_over() {
+        let mut link = Link::new(10_000, 1);
+        link.run_ms(3000);
+        let is_narrow = |window: &Window| window.capacity(Quota::Window) != window.limit();
+        (0..1000).for_each(|_| link.window.on_rejection());
+        assert!(!is_narrow(&link.window));
+        (0..50_000).for_each(|_| link.window.on_rejection());
+        assert!(is_narrow(&link.window));
+        link.run_ms(1000);
+        assert!(!link.window.is_flooded());
     }
 
     #[test]
