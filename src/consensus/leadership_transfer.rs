@@ -23,7 +23,8 @@ use super::replication::LeaderState;
 use super::timers::Timer;
 
 /// How many election timeouts a named target gets to catch up, if the request's deadline allows.
-/// Any other target gets one, since it is the best peer and the leader may have to leave.
+/// Any other target gets one, since it is the best peer and the leader may have to leave. For a
+/// client's request, a timeout in which the target has advanced doesn't count.
 const NAMED_TARGET_TIMEOUTS: u32 = 8;
 
 /// A leadership transfer in progress.
@@ -49,7 +50,7 @@ pub(super) struct LeadershipTransfer {
     catch_up: Option<TransferRound>,
     /// How often the timer may still be restarted. The last restart is reserved for the handover.
     timer_restarts_left: u32,
-    /// The target's match index when the timer last expired, or the transfer began.
+    /// The target's match index when the timer was last set.
     checked_index: Index,
 }
 
@@ -134,6 +135,10 @@ impl Raft {
         if to.is_none() {
             self.stop_waiting_for_named_target();
         }
+        // A client's transfer may wait for long, and the node's own must not.
+        if to.is_none() && reason != RoleChangeReason::ClientRequest {
+            self.stop_catching_up_if(|transfer| transfer.give_up_at.is_some());
+        }
         let error = match &self.role {
             Role::Leader(_) if to == Some(self.config.local_member.id) => {
                 return self.outputs.push_back(Output::LeadershipTransferred(token));
@@ -185,10 +190,14 @@ impl Raft {
     /// Fails a transfer whose named target is still catching up, so that it doesn't hold back a
     /// leader that has to leave.
     pub(super) fn stop_waiting_for_named_target(&mut self) {
+        self.stop_catching_up_if(|transfer| transfer.is_explicit_target);
+    }
+
+    fn stop_catching_up_if(&mut self, condition: fn(&LeadershipTransfer) -> bool) {
         let Role::Leader(leader_state) = &mut self.role else { return };
         let waiting = leader_state
             .transfer
-            .take_if(|transfer| transfer.is_explicit_target && transfer.catch_up.is_some());
+            .take_if(|transfer| condition(transfer) && transfer.catch_up.is_some());
         if let Some(transfer) = waiting {
             self.report_transfer_outcome(&transfer, Err(RaftError::TransferFailed));
         }
@@ -323,15 +332,23 @@ impl Raft {
             && transfer.timer_restarts_left > 0
         {
             transfer.timer_restarts_left -= 1;
-            self.timers.set(Timer::Transfer, self.now + self.config.election_timeout);
+            self.set_transfer_timer();
         }
+    }
+
+    fn set_transfer_timer(&mut self) {
+        let match_index = self.transfer_and_target().map(|(_, target)| target.match_index);
+        if let Some(transfer) = self.transfer_mut() {
+            transfer.checked_index = match_index.unwrap_or_default();
+        }
+        self.timers.set(Timer::Transfer, self.now + self.config.election_timeout);
     }
 
     /// Fails the transfer, unless its target still responds and has time left to catch up.
     pub(super) fn on_transfer_timeout(&mut self) {
         // Under overload, the entries in flight may take longer than an election timeout.
         if self.has_requested_target_advanced() {
-            return self.timers.set(Timer::Transfer, self.now + self.config.election_timeout);
+            return self.set_transfer_timer();
         }
         let may_wait = self.transfer_and_target().is_some_and(|(transfer, target)| {
             transfer.catch_up.is_some()
@@ -345,14 +362,12 @@ impl Raft {
         }
     }
 
-    /// Whether the transfer's requester is still waiting, and its target has stored more entries
-    /// since the last call.
-    fn has_requested_target_advanced(&mut self) -> bool {
-        let Some((_, target)) = self.transfer_and_target() else { return false };
-        let (now, match_index) = (self.now, target.match_index);
-        self.transfer_mut().is_some_and(|transfer| {
-            std::mem::replace(&mut transfer.checked_index, match_index) < match_index
-                && transfer.give_up_at.is_some_and(|give_up_at| now < give_up_at)
+    /// Whether the transfer's requester is still waiting, and its target is still storing entries.
+    fn has_requested_target_advanced(&self) -> bool {
+        self.transfer_and_target().is_some_and(|(transfer, target)| {
+            transfer.checked_index < target.match_index
+                && transfer.timeout_now_sent_at.is_none()
+                && transfer.give_up_at.is_some_and(|give_up_at| self.now < give_up_at)
                 && !transfer.must_step_down
         })
     }
@@ -379,8 +394,10 @@ impl Raft {
     }
 
     fn retarget_transfer(&mut self, target: Member) {
-        let Some(transfer) = self.transfer_mut() else { return };
-        transfer.target = target;
+        let Role::Leader(leader_state) = &mut self.role else { return };
+        let match_index = leader_state.peer(target).map(|progress| progress.match_index);
+        let Some(transfer) = &mut leader_state.transfer else { return };
+        (transfer.target, transfer.checked_index) = (target, match_index.unwrap_or_default());
         transfer.timeout_now_sent_at = None;
         self.report_transfer_status(TransferStatus::Retargeted);
         if self.transfer_and_target().is_some_and(|(_, target)| !self.is_preferred_target(target)) {
@@ -390,10 +407,8 @@ impl Raft {
 
     fn start_transfer(&mut self, transfer: LeadershipTransfer) {
         let Role::Leader(leader_state) = &mut self.role else { return };
-        let checked_index =
-            leader_state.peer(transfer.target).map_or(Index::ZERO, |it| it.match_index);
-        leader_state.transfer = Some(LeadershipTransfer { checked_index, ..transfer });
-        self.timers.set(Timer::Transfer, self.now + self.config.election_timeout);
+        leader_state.transfer = Some(transfer);
+        self.set_transfer_timer();
         if self.is_target_ready() {
             self.start_handover();
         } else {

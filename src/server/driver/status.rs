@@ -168,7 +168,10 @@ impl Driver {
             capacity.volume_problem(snapshots),
             log.commit_problem(consensus, members.role_since()),
             execution.health_problem(consensus),
-            clients.overload_problem(consensus.now()).or_else(|| flow.health_problem()),
+            [flow.health_problem(), clients.overload_problem(consensus.now())]
+                .into_iter()
+                .flatten()
+                .reduce(|(code, writes), (_, reads)| (code, format!("{writes}; {reads}"))),
             capacity.memory_problem(consensus, replica),
             clients.health_problem(),
             replica.replay_problem(),

@@ -111,9 +111,9 @@ impl Driver {
         let (mut rules, command) = (self.run_rules(waiter.client, 0), Command::new(&bytes));
         let verdict = self.check_write(&mut rules, command, None);
         let is_retry = matches!(verdict, Ok(Verdict::Join(_)));
-        // A session must outlast the shortage for which the writes before its renewal were rejected.
-        if !is_retry && !command.is_renewal() {
-            self.flow.check_order(lane, &waiter)?;
+        if !is_retry {
+            // A session must outlast the shortage for which the writes before it were rejected.
+            self.flow.check_order(lane, &waiter, command.is_renewal())?;
         }
         let room = self.room_for_new_writes(lane);
         let mut run = Run::new(&mut self.consensus, room, waiter.received_at);

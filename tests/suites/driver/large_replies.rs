@@ -21,6 +21,7 @@ const PROTOCOLS: [fn(&str) -> RequestBody; 3] = [
 fn cluster_with_backlog(read: fn(&str) -> RequestBody) -> (Cluster, Vec<u64>) {
     let (mut cluster, _) = redis_cluster(ClusterSpec::single_node());
     assert_eq!(cluster.write(1, "large", &"v".repeat(LARGE_BYTES)), "done");
+    assert_eq!(cluster.write(1, "medium", &"v".repeat(4000)), "done");
     assert_eq!(cluster.write(1, "small", "v"), "done");
     cluster.stalled_clients.insert(CLIENT);
     let requests = (0..400).map(|_| cluster.send(1, 0, read("large"))).collect();
@@ -59,6 +60,20 @@ fn node_stops_reading_once_small_replies_add_up() {
         assert!(!cluster.node(1).driver.can_accept_requests(CLIENT));
         assert!(cluster.unread_bytes() < 24 * LARGE_BYTES, "{}", cluster.unread_bytes());
     }
+}
+
+#[test]
+fn small_reads_do_not_keep_a_backlog_from_draining() {
+    let (mut cluster, large_requests) = cluster_with_backlog(PROTOCOLS[0]);
+    // The link carries 40 KB in each round, and the client asks for as much in small replies.
+    for _ in 0..100 {
+        for _ in 0..10 {
+            cluster.send(1, 0, PROTOCOLS[0]("medium"));
+        }
+        cluster.run_ms(2);
+        cluster.read_some_replies(CLIENT, 40_000);
+    }
+    assert!(cluster.replies.contains_key(&large_requests[30]));
 }
 
 #[test]

@@ -125,6 +125,7 @@ impl AccessControl {
     }
 
     /// The author of the client's next writes, or `None` if it needs no permission for them.
+    #[inline]
     pub(crate) fn run_author(
         &self,
         consensus: &RaftHandle,
@@ -132,7 +133,8 @@ impl AccessControl {
         replica: &Replica,
         client: ClientId,
     ) -> Result<Option<RunAuthor>, RequestError> {
-        if !self.is_enforced(consensus, replica, &RequestBody::Write(Bytes::new()))? {
+        static ANY_WRITE: RequestBody = RequestBody::Write(Bytes::new());
+        if !self.is_enforced(consensus, replica, &ANY_WRITE)? {
             return Ok(None);
         }
         let state = replica.common_state();
@@ -147,6 +149,7 @@ impl AccessControl {
     }
 
     /// Whether a request of this kind needs permission here. Fails if that can't be decided now.
+    #[inline]
     fn is_enforced(
         &self,
         consensus: &RaftHandle,

@@ -1,11 +1,12 @@
 //! Backpressure on a client with a *backlog*: many replies that it has yet to receive.
 //!
 //! Its reads are *parked* until most of the backlog is sent. But a connection may carry the requests
-//! of many callers, so one with a small reply *passes* the parked reads. The node stops reading from
-//! the connection when such replies, or the parked reads, add up.
+//! of many callers, so one with a small reply *passes* the parked reads, as long as those get their
+//! turns too. The node stops reading from the connection when further replies or parked reads add up.
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
 use raft_model::Time;
 
 use super::{ClientRead, ClientState, Clients, MAX_PENDING_REQUESTS};
@@ -20,7 +21,8 @@ const MAX_UNSENT_STREAM_BYTES: usize = MAX_UNSENT_BYTES / 4;
 
 pub(crate) const MAX_PASSING_REPLY_BYTES: usize = 4 << 10;
 
-/// The limit on the replies that are added to a backlog, and that on the parked queries.
+/// The limit on each of: the replies that are added to a backlog, those that pass between two turns
+/// of the large replies, and the parked queries.
 const MAX_EXCESS_BYTES: usize = 64 << 10;
 
 impl Clients {
@@ -47,16 +49,22 @@ impl Clients {
     #[inline]
     pub(crate) fn may_pass_backlog(&self, read: &ClientRead) -> bool {
         self.by_id.get(&read.client).is_some_and(|state| {
-            state.parks_reads() && !read.is_large && state.excess_bytes < MAX_EXCESS_BYTES
+            state.parks_reads()
+                && !read.is_large
+                && state.excess_bytes.max(state.passed_bytes) < MAX_EXCESS_BYTES
         })
     }
 
     /// Returns the read if it may be served now, whatever its reply. Otherwise it is parked, or
     /// dropped if its client has disconnected.
-    pub(crate) fn admit_read(&mut self, read: ClientRead) -> Option<ClientRead> {
+    pub(crate) fn admit_read(&mut self, mut read: ClientRead) -> Option<ClientRead> {
         let state = self.by_id.get_mut(&read.client)?;
         if !state.parks_reads() {
             return Some(read);
+        }
+        if !std::mem::replace(&mut read.was_parked, true) {
+            // The query would keep its whole receive buffer alive.
+            read.query = Bytes::copy_from_slice(&read.query);
         }
         self.parked_bytes += read.query.len();
         state.parked_bytes += read.query.len();
@@ -84,13 +92,14 @@ impl Clients {
         if state.unsent_bytes + state.unencoded_bytes >= MAX_UNSENT_BYTES / 2 {
             return VecDeque::new();
         }
+        state.passed_bytes = 0;
         self.parked_bytes -= std::mem::take(&mut state.parked_bytes);
         std::mem::take(&mut state.parked_reads)
     }
 }
 
 impl ClientState {
-    fn parks_reads(&self) -> bool {
+    pub(super) fn parks_reads(&self) -> bool {
         self.unsent_bytes + self.unencoded_bytes >= MAX_UNSENT_BYTES
             || !self.parked_reads.is_empty()
     }

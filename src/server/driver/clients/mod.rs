@@ -60,6 +60,7 @@ pub struct ClientRead {
     pub(crate) is_scan: bool,
     /// Whether the read has failed to pass its client's backlog.
     is_large: bool,
+    was_parked: bool,
     /// The log time at the first attempt to serve the read. Unless the read is stale, its response
     /// contains no key that had expired by then.
     pub log_time: Option<LogTime>,
@@ -77,6 +78,7 @@ impl ClientRead {
             query,
             is_scan: false,
             is_large: false,
+            was_parked: false,
             log_time: None,
         }
     }
@@ -128,6 +130,8 @@ struct ClientState {
     unsent_bytes: usize,
     /// The size of the replies that were added to a backlog, as far as it is still there.
     excess_bytes: usize,
+    /// The size of the small replies that have passed since a large one last had its turn.
+    passed_bytes: usize,
     sent_bytes: u64,
     /// For each unsent large reply to a read: `sent_bytes` at its end, and when the read arrived.
     large_replies: VecDeque<(u64, Time)>,
@@ -404,6 +408,7 @@ impl Clients {
     pub(crate) fn remove_unencoded(&mut self, client: ClientId, bytes: usize) {
         if let Some(state) = self.by_id.get_mut(&client) {
             state.unencoded_bytes -= bytes;
+            state.passed_bytes = 0;
         }
     }
 

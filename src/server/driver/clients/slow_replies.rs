@@ -11,8 +11,8 @@ use crate::driver::consensus::HealthProblem;
 /// A reply is slow if it leaves the node this long after its read has arrived.
 const SLOW_DELAY: Duration = Duration::from_millis(200);
 
-/// An overload is a series of slow replies of at least this duration and number. A single caller
-/// with a slow link of its own has too few in any second.
+/// An overload is a series of slow replies of at least this duration and number. A caller that waits
+/// for each reply has too few, however slow its own link is.
 const MIN_DURATION: Duration = Duration::from_secs(2);
 const MIN_PER_SECOND: u32 = 8;
 
@@ -51,14 +51,14 @@ impl Clients {
     /// Records that a read has got a reply of this size, which is queued or being streamed.
     pub(crate) fn on_read_served(&mut self, now: Time, read: &ClientRead, reply_bytes: usize) {
         self.metrics.read_latency.record(now.since(read.received_at));
-        if reply_bytes > MAX_PASSING_REPLY_BYTES
-            && let Some(state) = self.by_id.get_mut(&read.client)
-        {
+        let Some(state) = self.by_id.get_mut(&read.client) else { return };
+        if reply_bytes > MAX_PASSING_REPLY_BYTES {
             let end = state.sent_bytes + (state.unsent_bytes + state.unencoded_bytes) as u64;
             // Time that the node itself has taken, for a slow command, is no fault of the network.
-            state
-                .large_replies
-                .push_back((end, if read.is_large { read.received_at } else { now }));
+            let since = if read.was_parked { read.received_at } else { now };
+            state.large_replies.push_back((end, since));
+        } else if state.parks_reads() {
+            state.passed_bytes += reply_bytes;
         }
     }
 
@@ -70,8 +70,8 @@ impl Clients {
     pub(crate) fn overload_problem(&self, now: Time) -> Option<HealthProblem> {
         self.slow_replies.is_overload(now).then(|| {
             let message = format!(
-                "the cluster is overloaded: reads wait for {:.1?} behind large replies, because \
-                 the network to the clients is full, or the clients don't keep up",
+                "the cluster is overloaded: reads wait for {:.1?} behind large replies, probably \
+                 because the network to the clients is full, or a client doesn't keep up",
                 self.slow_replies.last_delay
             );
             (HealthCode::Overloaded, message)

@@ -248,14 +248,23 @@ impl FlowControl {
         self.earliest_expiry = earliest([self.earliest_expiry, expires_at]);
     }
 
-    /// Sheds a new write if it would overtake the retry of one that was shed.
+    /// Sheds a new write if it would overtake the retry of one that was shed, unless it `may_pass`.
     #[inline]
-    pub(crate) fn check_order(&mut self, lane: Lane, waiter: &Waiter) -> Result<(), RequestError> {
+    pub(crate) fn check_order(
+        &mut self,
+        lane: Lane,
+        waiter: &Waiter,
+        may_pass: bool,
+    ) -> Result<(), RequestError> {
         let Some(shedding) = self.shedding.get(&waiter.client).filter(|_| lane.is_ordered()) else {
             return Ok(());
         };
         if waiter.request_id > shedding.last_request_id && waiter.received_at < shedding.until {
-            return Err(self.shed(waiter.received_at, lane, waiter));
+            return if may_pass {
+                Ok(())
+            } else {
+                Err(self.shed(waiter.received_at, lane, waiter))
+            };
         }
         self.shedding.remove(&waiter.client);
         Ok(())

@@ -237,7 +237,9 @@ mod tests {
 
     /// A read whose first attempt was at this log time.
     fn attempted_read(request_id: u64, log_time: u64) -> ClientRead {
-        ClientRead { log_time: Some(LogTime(log_time)), ..read(request_id, 100) }
+        let mut read = read(request_id, 100);
+        read.log_time = Some(LogTime(log_time));
+        read
     }
 
     fn drain_ready_ids(reads: &mut PendingReads) -> Vec<u64> {

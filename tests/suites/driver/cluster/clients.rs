@@ -35,6 +35,17 @@ impl Cluster {
         }
     }
 
+    /// Lets the only stalled client read this many bytes.
+    pub(crate) fn read_some_replies(&mut self, client: ClientId, mut count: usize) {
+        while count > 0 && !self.unread_replies.is_empty() {
+            let (node_id, _, chunk) = &mut self.unread_replies[0];
+            let (node_id, part) = (*node_id, chunk.split_to(count.min(chunk.len())));
+            self.unread_replies.retain(|(_, _, chunk)| !chunk.is_empty());
+            count -= part.len();
+            self.read_replies(node_id, client, &part);
+        }
+    }
+
     /// The total size of the replies queued for stalled clients.
     pub(crate) fn unread_bytes(&self) -> usize {
         self.unread_replies.iter().map(|(_, _, chunk)| chunk.len()).sum()

@@ -29,14 +29,15 @@ pub(super) struct ResendContext {
     pub(super) deadline: Time,
     pub(super) linger_deadline: Time,
     /// Whether the commands are reads that wait for their turn, instead of going express.
-    pub(super) is_bulk_read: bool,
+    is_bulk_read: bool,
+    skipped_at: Option<Time>,
 }
 
 impl ResendContext {
     pub(super) fn of(batch: &Batch) -> ResendContext {
-        let Batch { user, kind, deadline, linger_deadline, is_bulk, .. } = *batch;
-        let is_bulk_read = is_bulk && kind == BatchKind::Read;
-        ResendContext { user, kind, deadline, linger_deadline, is_bulk_read }
+        let Batch { user, kind, deadline, linger_deadline, is_bulk, skipped_at, .. } = *batch;
+        let is_bulk_read = is_bulk && matches!(kind, BatchKind::Read | BatchKind::Info);
+        ResendContext { user, kind, deadline, linger_deadline, is_bulk_read, skipped_at }
     }
 
     pub(super) const fn as_executed(self) -> ResendContext {
@@ -44,6 +45,7 @@ impl ResendContext {
             kind: BatchKind::Executed,
             linger_deadline: Time::ZERO,
             is_bulk_read: false,
+            skipped_at: None,
             ..self
         }
     }
@@ -81,7 +83,8 @@ impl SkippedCommands {
 impl Gate {
     pub(super) fn resend_skipped(&mut self, context: ResendContext, skipped: SkippedCommands) {
         if !skipped.commands.is_empty() {
-            let context = ResendContext { is_bulk_read: true, ..context };
+            let skipped_at = Some(self.env.now());
+            let context = ResendContext { is_bulk_read: true, skipped_at, ..context };
             self.resend_together(context, skipped.commands, None);
         }
     }
@@ -133,7 +136,7 @@ impl Gate {
         let mut batch = Batch::new(self.outboxes.allocate_batch_id(), user, kind, now + timeout);
         // No other command may join, since it would have to wait for all of these calls.
         batch.is_closed = true;
-        batch.slow_call_time = slow_call_time;
+        (batch.slow_call_time, batch.skipped_at) = (slow_call_time, context.skipped_at);
         (batch.is_bulk, batch.linger_deadline) = (context.is_bulk_read, context.linger_deadline);
         let max_output_bytes = self.clients.max_output_bytes();
         let min_useful_deadline = now + self.env.min_useful_time();

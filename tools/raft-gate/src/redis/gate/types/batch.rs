@@ -94,6 +94,8 @@ pub(crate) struct Batch {
     /// Whether the batch is for large commands, large replies and long pipelines. Those have batches
     /// of their own, so that a flood of them doesn't delay the other clients.
     pub(crate) is_bulk: bool,
+    /// When an express batch skipped these calls.
+    pub(in crate::redis::gate) skipped_at: Option<Time>,
     /// If the batch is for calls that are known to be slow, how long the slowest takes.
     pub(crate) slow_call_time: Option<Duration>,
     /// Whether nothing else may be added.
