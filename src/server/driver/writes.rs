@@ -14,7 +14,7 @@ use super::Driver;
 use super::admission::{Command, RunRules, Verdict};
 use super::clients::RequestError;
 use super::consensus::{ClientId, RaftHandle, Waiter};
-use super::flow::{Lane, Load, Quota, Run, WaitingWrite};
+use super::flow::{Lane, Load, Quota, Room, Run, WaitingWrite};
 
 const ROOM_FOR_REJECTED_WRITES: Load = Load { bytes: 4 << 20, entries: u64::MAX };
 
@@ -31,7 +31,9 @@ impl Driver {
         max_count: usize,
     ) -> usize {
         self.consensus.advance_clock(now);
-        if reader.peek_short_write().is_none_or(|command| self.replica.needs_execution(command))
+        let Some(first) = reader.peek_short_write() else { return 0 };
+        let first_bytes = first.len();
+        if self.replica.needs_execution(first)
             || !self.consensus.is_leader()
             || self.flow.awaits_retry(client)
         {
@@ -41,11 +43,10 @@ impl Driver {
         let rules = self.run_rules(client, reader.pending_bytes() as u64);
         let max_count = max_count.min(self.clients.request_allowance(client));
         let room = self.room_for_new_writes(Lane::Direct);
-        let count = if room.is_zero() {
-            self.enqueue_from(reader, client, rules, max_count)
+        let count = if room.takes(Load::default(), first_bytes) {
+            self.append_from(reader, client, rules, room.for_at_most(max_count))
         } else {
-            let room = room.min(Load { entries: max_count as u64, ..Load::UNLIMITED });
-            self.append_from(reader, client, rules, room)
+            self.enqueue_from(reader, client, rules, max_count)
         };
         self.clients.record_requests(client, count);
         count
@@ -56,7 +57,7 @@ impl Driver {
         reader: &mut FrameReader,
         client: ClientId,
         mut rules: RunRules,
-        room: Load,
+        room: Room,
     ) -> usize {
         let (now, limits) = (self.consensus.now(), *self.consensus.limits());
         let mut run = Run::new(&mut self.consensus, room, now);
@@ -153,15 +154,15 @@ impl Driver {
 
     /// The client whose writes are next in fair order, among the lanes that have room.
     fn next_turn(&self) -> Option<(ClientId, Lane, Quota)> {
-        let has_room = |lane, quota| !self.room(lane, quota).is_zero();
-        let open_lanes = Lane::ALL.into_iter().filter(|lane| has_room(*lane, Quota::Window));
-        if let Some((lane, write)) = self.flow.next_waiting(open_lanes) {
-            return Some((write.waiter.client, lane, Quota::Window));
-        }
-        Lane::ALL.into_iter().find_map(|lane| {
-            let client = self.flow.next_if_small(lane)?;
-            has_room(lane, Quota::Headroom).then_some((client, lane, Quota::Headroom))
-        })
+        let turn = |(lane, write): (Lane, &WaitingWrite), quota| {
+            let has_room = self.room(lane, quota).takes(Load::default(), write.command.len());
+            has_room.then_some((write.waiter.client, lane, quota))
+        };
+        let open_lanes =
+            Lane::ALL.into_iter().filter(|lane| !self.room(*lane, Quota::Window).is_full());
+        let mut small = Lane::ALL.into_iter().filter_map(|lane| self.flow.next_if_small(lane));
+        let next = self.flow.next_waiting(open_lanes).and_then(|next| turn(next, Quota::Window));
+        next.or_else(|| small.find_map(|next| turn(next, Quota::Headroom)))
     }
 
     /// Admits the writes that make up a client's turn. Returns whether the log had room for any.
@@ -206,24 +207,24 @@ impl Driver {
 /// The steps that all writes share.
 impl Driver {
     /// A new write may pass no waiting one.
-    fn room_for_new_writes(&self, lane: Lane) -> Load {
-        if self.flow.has_waiting(lane) { Load::default() } else { self.room(lane, Quota::Window) }
+    fn room_for_new_writes(&self, lane: Lane) -> Room {
+        if self.flow.has_waiting(lane) { Room::default() } else { self.room(lane, Quota::Window) }
     }
 
     /// How much the log takes from a lane now.
-    fn room(&self, lane: Lane, quota: Quota) -> Load {
+    fn room(&self, lane: Lane, quota: Quota) -> Room {
         let Driver { consensus, replica, flow, execution, .. } = self;
         let is_job_full =
             || !execution.can_take_write(replica.applied_index(), flow.unapplied_bytes());
         // A running executor job may depend on the current end of the log.
         if execution.blocks_proposals() || (lane == Lane::Executor && is_job_full()) {
-            return Load::default();
+            return Room::default();
         }
         let will_reject = consensus.is_stopping()
             || consensus.raft().proposal_error(0).is_some_and(|error| error != RaftError::Busy);
         // A write that will be rejected needs no room in the log, but may wait for the executor.
         if will_reject {
-            return ROOM_FOR_REJECTED_WRITES.saturating_sub(execution.queued_writes());
+            return Room::new(ROOM_FOR_REJECTED_WRITES.saturating_sub(execution.queued_writes()));
         }
         // A long read on the executor must not hold up direct writes.
         flow.room(quota, execution.queued_writes(), lane == Lane::Direct && execution.is_running())

@@ -18,7 +18,7 @@ use super::{
 use crate::driver::access::AccessControl;
 use crate::driver::clients::{Clients, RequestError};
 use crate::driver::consensus::{ClientId, RaftHandle, Waiter};
-use crate::driver::flow::{FlowControl, Load, Quota, Run, WriteId};
+use crate::driver::flow::{FlowControl, Load, Quota, Room, Run, WriteId};
 use crate::driver::log::{Log, Proposal};
 use crate::driver::replica::Replica;
 use crate::driver::service::{ExecutionResult, ExecutorWrites};
@@ -147,8 +147,8 @@ impl JobScheduler {
         flow: &mut FlowControl,
         (job, results): (WriteJob, Vec<ExecutionResult>),
     ) {
-        // The writes had room in the window when they were admitted.
-        let mut run = Run::new(consensus, Load::UNLIMITED, job.writes[0].waiter.received_at);
+        // The writes need no room now, since they had it when they were admitted.
+        let mut run = Run::new(consensus, Room::default(), job.writes[0].waiter.received_at);
         // The entry that the next result must directly follow.
         let mut last_entry = job.prev_entry;
         let mut writes = VecDeque::from(job.writes);

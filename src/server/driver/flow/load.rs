@@ -9,22 +9,13 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    pub(crate) const UNLIMITED: Load = Load { bytes: u64::MAX, entries: u64::MAX };
-
     pub(crate) const fn add_entry(&mut self, bytes: u64) {
         self.bytes += bytes;
         self.entries += 1;
     }
 
-    /// Whether another write may follow this load. The last write may exceed `limit`, so that
-    /// one of any size is admitted.
     pub(crate) const fn is_below(self, limit: Load) -> bool {
         self.bytes < limit.bytes && self.entries < limit.entries
-    }
-
-    /// Whether this room takes no write.
-    pub(crate) const fn is_zero(self) -> bool {
-        self.bytes == 0 || self.entries == 0
     }
 
     pub(super) fn saturating_add(self, other: Load) -> Load {
@@ -66,5 +57,37 @@ impl Load {
             bytes: operation(self.bytes, other.bytes),
             entries: operation(self.entries, other.entries),
         }
+    }
+}
+
+/// How much more the log takes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Room {
+    pub(super) free: Load,
+    /// A larger write needs only this much, so that one of any size is admitted, and one can be
+    /// replicated while another is stored.
+    pub(super) max_needed_bytes: u64,
+}
+
+impl Room {
+    /// A room that its last write may exceed.
+    pub(crate) const fn new(free: Load) -> Room {
+        Room { free, max_needed_bytes: 0 }
+    }
+
+    pub(crate) const fn is_full(self) -> bool {
+        !Load { bytes: 0, entries: 0 }.is_below(self.free)
+    }
+
+    /// Whether a write of this size fits after `taken`.
+    #[inline(always)]
+    pub(crate) fn takes(self, taken: Load, bytes: usize) -> bool {
+        let bytes = taken.bytes + self.max_needed_bytes.min(bytes as u64);
+        Load { bytes, ..taken }.is_below(self.free)
+    }
+
+    pub(crate) fn for_at_most(mut self, entries: usize) -> Room {
+        self.free.entries = self.free.entries.min(entries as u64);
+        self
     }
 }

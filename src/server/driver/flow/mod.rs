@@ -19,7 +19,7 @@ use std::time::Duration;
 use raft_model::events::OverloadedResource;
 use raft_model::{Index, LogId, Time};
 
-pub(crate) use self::load::Load;
+pub(crate) use self::load::{Load, Room};
 use self::overload::OverloadMonitor;
 use self::queue::FairQueue;
 pub(crate) use self::queue::{Lane, WaitingWrite};
@@ -141,13 +141,17 @@ impl FlowControl {
     /// How much more the log takes, besides the `admitted` writes that the executor has yet to run.
     /// If those `may_wait` for long, they keep only half of the window from others.
     #[inline]
-    pub(crate) fn room(&self, quota: Quota, admitted: Load, may_wait: bool) -> Load {
+    pub(crate) fn room(&self, quota: Quota, admitted: Load, may_wait: bool) -> Room {
+        let half = self.window.capacity(quota).part(2);
         let reserved = match quota {
             Quota::Headroom => Load::default(),
-            Quota::Window if may_wait => admitted.min(self.window.capacity(quota).part(2)),
+            Quota::Window if may_wait => admitted.min(half),
             Quota::Window => admitted,
         };
-        self.window.room(quota).saturating_sub(reserved)
+        Room {
+            free: self.window.room(quota).saturating_sub(reserved),
+            max_needed_bytes: half.bytes,
+        }
     }
 
     /// Whether the log takes no write, because its oldest one is overdue.
@@ -184,7 +188,9 @@ impl FlowControl {
             applied: replica.applied_index(),
         };
         self.window.is_transferring = consensus.raft().is_transferring();
-        if let Some(sample) = self.window.on_progress(consensus.now(), progress) {
+        if let Some(sample) =
+            self.window.on_progress(consensus.now(), progress, self.queue.len() > 0)
+        {
             self.monitor.on_applied(consensus, &sample);
         }
     }
@@ -312,12 +318,13 @@ impl FlowControl {
         self.queue.peek(lanes)
     }
 
-    /// The client whose turn it is in this lane, if it may use the headroom: it has only one write
-    /// waiting, and that is small.
-    pub(crate) fn next_if_small(&self, lane: Lane) -> Option<ClientId> {
-        let (_, WaitingWrite { waiter, command, .. }) = self.queue.peek([lane])?;
-        let is_small = command.len() <= MAX_HEADROOM_WRITE_BYTES;
-        (is_small && self.queue.flow_len(waiter.client, lane) == 1).then_some(waiter.client)
+    /// The write whose turn it is in this lane, if it may use the headroom: it is small, and the only
+    /// one that its client has waiting.
+    pub(crate) fn next_if_small(&self, lane: Lane) -> Option<(Lane, &WaitingWrite)> {
+        self.queue.peek([lane]).filter(|(_, write)| {
+            write.command.len() <= MAX_HEADROOM_WRITE_BYTES
+                && self.queue.flow_len(write.waiter.client, lane) == 1
+        })
     }
 
     /// Lends a client's writes to the caller, until `finish_turn`. Also returns the size of those

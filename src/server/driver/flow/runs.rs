@@ -3,7 +3,7 @@
 use raft_consensus::RaftError;
 use raft_model::{BatchBuilder, LogId, Time};
 
-use super::{FlowControl, Load, Quota};
+use super::{FlowControl, Load, Quota, Room};
 use crate::driver::consensus::{RaftHandle, Waiter};
 use crate::driver::log::{Appender, Log, Proposal};
 use crate::driver::replica::Replica;
@@ -15,7 +15,7 @@ const MAX_USER_BYTES: u64 = 260;
 #[derive(Debug)]
 pub(crate) struct Run {
     appender: Appender,
-    room: Load,
+    room: Room,
     /// What the next writes count towards.
     pub(crate) quota: Quota,
     size: Load,
@@ -26,7 +26,7 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    pub(crate) fn new(consensus: &mut RaftHandle, room: Load, received_at: Time) -> Run {
+    pub(crate) fn new(consensus: &mut RaftHandle, room: Room, received_at: Time) -> Run {
         Run {
             appender: Appender::new(consensus),
             room,
@@ -42,12 +42,12 @@ impl Run {
     #[inline(always)]
     pub(crate) fn has_room_for(&self, command: &[u8]) -> bool {
         let max_bytes = BatchBuilder::entry_bytes(command) as u64 + MAX_USER_BYTES;
-        self.size.is_below(self.room) && !self.appender.is_too_full_for(max_bytes)
+        self.room.takes(self.size, command.len()) && !self.appender.is_too_full_for(max_bytes)
     }
 
     /// Leaves no room for further writes.
     pub(crate) fn close(&mut self) {
-        self.room = Load::default();
+        self.room = Room::default();
     }
 
     /// Appends a write's entry, for whose outcome `waiter` then waits.

@@ -43,6 +43,8 @@ const MIN_CUSTOM_MACHINE_ENTRIES: u64 = 2;
 pub(super) const LONG_PERIOD: Duration = Duration::from_secs(5);
 const SHORT_PERIOD: Duration = Duration::from_secs(1);
 
+const FEW_WRITES: u64 = 8;
+
 const SECOND: Duration = Duration::from_secs(1);
 
 /// What the window has observed about a write that was just applied.
@@ -53,6 +55,8 @@ pub(super) struct Delivery {
     pub(super) backlog: Load,
     /// What was in the log just before it was applied. Later writes may have shared its sync.
     pub(super) final_backlog: Load,
+    /// The size of the largest write that was applied with it.
+    pub(super) write_bytes: u64,
     /// For how much of its latency nothing had been applied.
     pub(super) pause: Duration,
     /// What has been applied since the oldest write of `backlog` was appended, and that time span.
@@ -108,25 +112,33 @@ impl Sizer {
         self.peaks().latency.min(self.max_usual_latency())
     }
 
-    /// A longer latency is a stall. Small writes and the last large one exceed the window.
+    /// A longer latency is a stall. Small writes and a very large one may exceed the window.
     pub(super) fn max_usual_latency(&self) -> Duration {
         self.window_time(self.peaks().rate) * 3 / 2
     }
 
     pub(super) fn on_delivery(&mut self, delivery: &Delivery) {
-        let Delivery { latency, backlog, final_backlog, pause, progress: (applied, span) } =
-            *delivery;
+        let Delivery {
+            latency,
+            backlog,
+            final_backlog,
+            write_bytes,
+            pause,
+            progress: (applied, span),
+        } = *delivery;
         // The window at most doubles, because a short burst may pass a link faster than a long one.
         let mut rate = backlog.scale(latency.max(self.target / 2), SECOND);
         // Acknowledgements come in bursts, which make either estimate too high at times. This one
-        // lags, so it would slow the growth of a window that is still too small.
-        if self.has_late_writes() {
+        // lags, so it would slow the growth of a window that is still too small. But the first
+        // one is also too high by the part of the backlog's oldest write that was already done.
+        if self.has_late_writes() || write_bytes > backlog.bytes / FEW_WRITES {
             rate = rate.min(applied.scale(span, SECOND));
         }
         self.periods[0].rate = self.periods[0].rate.max(rate);
         // A rate that is merely below the best one makes no pause. If it counted, the jitter would
         // grow with the window, and the window with the jitter. But even a pause that the backlog
         // explains counts in part: writes that are applied all at once leave the link idle.
+        let pause = pause.saturating_sub(self.drain_time(Load { bytes: write_bytes, entries: 0 }));
         let unexplained = latency.saturating_sub(self.drain_time(backlog.max(final_backlog)));
         let jitter = unexplained.clamp(pause / 2, pause);
         self.periods[0] = self.periods[0].max(Peaks { rate, latency, jitter });

@@ -226,7 +226,7 @@ impl Window {
         size_in_headroom: Load,
         received_at: Time,
     ) {
-        let ends_probe = self.is_probing && !self.room(Quota::Window).is_zero();
+        let ends_probe = self.is_probing && Load::default().is_below(self.room(Quota::Window));
         self.in_flight = self.in_flight.saturating_add(size);
         self.in_headroom = self.in_headroom.saturating_add(size_in_headroom);
         let (backlog, max_size) = (self.in_flight, self.limit().part(GROUPS_PER_WINDOW));
@@ -260,6 +260,7 @@ impl Window {
         &mut self,
         now: Time,
         progress: LogProgress,
+        has_waiting_writes: bool,
     ) -> Option<LatencySample> {
         let previous = std::mem::replace(&mut self.progress, progress);
         self.groups_between(previous.durable, progress.durable)
@@ -273,6 +274,8 @@ impl Window {
             self.rejections = (self.rejections.0 / 2, now);
         }
         let sample = self.take_applied_groups(now);
+        let is_probe_due = now >= self.next_probe_at && self.fixed_limit.is_none();
+        self.is_probing |= is_probe_due && has_waiting_writes && sample.is_some();
         let age = self.groups.front().map(|oldest| now.since(oldest.stages.appended_at));
         self.is_stalled = age.is_some_and(|age| age > self.sizer.target + STALL_TIME);
         sample
@@ -289,7 +292,6 @@ impl Window {
 
     fn take_applied_groups(&mut self, now: Time) -> Option<LatencySample> {
         let (final_backlog, applied) = (self.in_flight, self.progress.applied);
-        let was_full = self.room(Quota::Window).is_zero();
         let (mut newest, mut largest, mut received_at) = (None, Load::default(), now);
         while let Some(&group) = self.groups.front().filter(|group| group.last_index <= applied) {
             self.groups.pop_front();
@@ -307,14 +309,21 @@ impl Window {
         let latency = now.since(stages.appended_at);
         let progress = (self.applied_total.saturating_sub(applied_before), now.since(since));
         let pause = now.since(std::mem::replace(&mut self.last_applied_at, now)).min(latency);
-        self.sizer.on_delivery(&Delivery { latency, backlog, final_backlog, pause, progress });
+        let write_bytes = largest.bytes / largest.entries;
+        self.sizer.on_delivery(&Delivery {
+            latency,
+            backlog,
+            final_backlog,
+            write_bytes,
+            pause,
+            progress,
+        });
         self.latest_latency = latency;
-        self.is_probing |= was_full && now >= self.next_probe_at && self.fixed_limit.is_none();
         let all = backlog.max(final_backlog);
         Some(LatencySample {
             received_at,
             stages,
-            write_bytes: largest.bytes / largest.entries,
+            write_bytes,
             base_latency: self.sizer.base_latency(),
             is_lone_small_write: all.entries == 1 && all.bytes <= SMALL_WRITE_BYTES,
         })
@@ -364,8 +373,8 @@ mod tests {
                 self.now = self.now + Duration::from_millis(1);
                 let applied = Index(self.applied_at.partition_point(|at| *at <= self.now) as u64);
                 let progress = LogProgress { durable: applied, committed: applied, applied };
-                self.window.on_progress(self.now, progress);
-                while !self.window.room(Quota::Window).is_zero() {
+                self.window.on_progress(self.now, progress, true);
+                while Load::default().is_below(self.window.room(Quota::Window)) {
                     let send_time = Duration::from_micros(WRITE_BYTES * 1000 / self.bytes_per_ms);
                     self.idle_at = self.idle_at.max(self.now) + send_time;
                     self.applied_at.push(self.idle_at + self.round_trip);
@@ -435,10 +444,10 @@ mod tests {
         link.run_ms(1000);
         let applied = Index(link.applied_at.len() as u64);
         let progress = LogProgress { durable: applied, committed: applied, applied };
-        link.window.on_progress(link.idle_at, progress);
+        link.window.on_progress(link.idle_at, progress, false);
         assert!(link.window.limit().bytes > 1 << 20);
         for periods in 1..=2 {
-            link.window.on_progress(link.idle_at + LONG_PERIOD * periods, progress);
+            link.window.on_progress(link.idle_at + LONG_PERIOD * periods, progress, false);
         }
         assert_eq!(link.window.limit(), Window::new(false).limit());
     }
