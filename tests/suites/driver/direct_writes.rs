@@ -130,8 +130,8 @@ const PERMITTED: Operation<'static> = Operation::Put { key: b"a/b/1", value: b"1
 /// Fills the window, so that further writes wait until the disks resume.
 fn block_log(cluster: &mut Cluster, client: ClientId, leader: u16) {
     cluster.stalled_log_threads.extend([1, 2, 3]);
-    for _ in 0..2 {
-        cluster.send_as(client, leader, 60_000, put(&"v".repeat(40_000)));
+    for bytes in [30_000, 40_000] {
+        cluster.send_as(client, leader, 60_000, put(&"v".repeat(bytes)));
     }
     cluster.step();
 }

@@ -43,6 +43,7 @@ const MIN_CUSTOM_MACHINE_ENTRIES: u64 = 2;
 pub(super) const LONG_PERIOD: Duration = Duration::from_secs(5);
 const SHORT_PERIOD: Duration = Duration::from_secs(1);
 
+/// In a backlog of fewer writes than this, a part of one write matters for the rate.
 const FEW_WRITES: u64 = 8;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -135,10 +136,11 @@ impl Sizer {
             rate = rate.min(applied.scale(span, SECOND));
         }
         self.periods[0].rate = self.periods[0].rate.max(rate);
+        // No window avoids the pause for a single write.
+        let pause = pause.saturating_sub(self.drain_time(Load { bytes: write_bytes, entries: 0 }));
         // A rate that is merely below the best one makes no pause. If it counted, the jitter would
         // grow with the window, and the window with the jitter. But even a pause that the backlog
         // explains counts in part: writes that are applied all at once leave the link idle.
-        let pause = pause.saturating_sub(self.drain_time(Load { bytes: write_bytes, entries: 0 }));
         let unexplained = latency.saturating_sub(self.drain_time(backlog.max(final_backlog)));
         let jitter = unexplained.clamp(pause / 2, pause);
         self.periods[0] = self.periods[0].max(Peaks { rate, latency, jitter });
