@@ -84,7 +84,7 @@ text_enum! {
         BadRead = "bad_read",
 
         // Capacity
-        /// The leader has been [overloaded](limits.md#overload) for 2 s.
+        /// The node has been [overloaded](limits.md#overload) for 2 s, by writes or by large replies.
         Overloaded = "overloaded",
         /// The data has reached 90 % of [what the volume can hold](limits.md#disk).
         DiskLow = "disk_low",

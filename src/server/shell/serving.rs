@@ -107,15 +107,7 @@ impl<I: Io> Server<I> {
         };
         self.close_unverified_clients();
         self.close_foreign_clients(cluster, history);
-        let mut driver = Driver::new(setup, self.now);
-        driver.set_wall_clock(self.io.now(), self.io.wall_time());
-        self.settings.configure_driver(&mut driver, &self.memory);
-        if self.io.treats_data_as_large() {
-            driver.treat_data_as_large();
-        }
-        if let Some((bytes, entries)) = self.io.fixed_write_window() {
-            driver.fix_write_window(bytes, entries);
-        }
+        let driver = self.create_driver(setup);
         let local_node = self.handshaker.local_node();
         let serving = ServingState {
             announced_term: driver.raft().last_log_id().term,
@@ -151,6 +143,19 @@ impl<I: Io> Server<I> {
         self.dialer.clear_configuration();
         self.dial_members();
         self.campaign_if_bootstrapper();
+    }
+
+    fn create_driver(&mut self, setup: DriverSetup) -> Driver {
+        let mut driver = Driver::new(setup, self.now);
+        driver.set_wall_clock(self.io.now(), self.io.wall_time());
+        self.settings.configure_driver(&mut driver, &self.memory);
+        if self.io.treats_data_as_large() {
+            driver.treat_data_as_large();
+        }
+        if let Some((bytes, entries)) = self.io.fixed_write_window() {
+            driver.fix_write_window(bytes, entries);
+        }
+        driver
     }
 
     /// If this node bootstrapped the cluster, campaigns as soon as a quorum is connected, without

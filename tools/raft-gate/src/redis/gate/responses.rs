@@ -235,11 +235,7 @@ impl Gate {
                 }
                 // A blocking command found no data.
                 CallOutcome::Wait(wait) if job.blocking_call().is_some() => {
-                    let position = match kind {
-                        BatchKind::Read => AttemptPosition::Probe(index),
-                        _ => AttemptPosition::Logged(index, call_index as u32 + 1),
-                    };
-                    self.blocking().block(id, job, wait, position);
+                    self.blocking().block(id, job, wait, attempt_position(kind, index, call_index));
                 }
                 // A command wrapped in `RAFT.ONCE` (exactly-once execution) never blocks.
                 CallOutcome::Wait(_) => self.finish_command(id, &Reply::NullArray),
@@ -356,4 +352,12 @@ fn is_disk_full(error: &ClientError) -> bool {
     let ClientError::Refused(rejection) = error else { return false };
     matches!(rejection.reason, RejectionReason::Node { code: RejectionCode::DiskFull, .. })
         && !error.cause().is_some_and(RejectionCause::is_out_of_space)
+}
+
+/// Where in the log a blocking call was attempted, if it is this one of a batch at `index`.
+const fn attempt_position(kind: BatchKind, index: Index, call_index: usize) -> AttemptPosition {
+    match kind {
+        BatchKind::Read => AttemptPosition::Probe(index),
+        _ => AttemptPosition::Logged(index, call_index as u32 + 1),
+    }
 }

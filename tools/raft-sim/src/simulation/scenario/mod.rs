@@ -21,8 +21,8 @@ pub(crate) use self::overload::{
 };
 pub(crate) use self::sampling::generate_network_conditions;
 use self::sampling::{
-    choose_faults, choose_spare_count, generate_short_log_settings, generate_snapshot_settings,
-    min_duration_secs,
+    choose_faults, choose_segment_bytes, choose_spare_count, generate_short_log_settings,
+    generate_snapshot_settings, min_duration_secs,
 };
 use super::network::NetworkConditions;
 use super::random::Random;
@@ -292,16 +292,7 @@ impl Scenario {
         let seconds = if is_low_traffic { rng.between(60, 300) } else { rng.between(3, 20) };
         let seconds = seconds.max(min_duration_secs(&faults));
         let network_conditions = generate_network_conditions(&mut rng, election_ms, &faults);
-        let segment_bytes = rng.log_uniform(8 << 10, 256 << 10) & !4095;
-        let segment_bytes = if has_short_logs {
-            8 << 10
-        } else if faults.contains(&Fault::Interruptions) {
-            // With large segments, replacement entries usually follow the overwritten ones in the
-            // same file.
-            256 << 10
-        } else {
-            segment_bytes
-        };
+        let segment_bytes = choose_segment_bytes(&mut rng, &faults, has_short_logs);
         // Some simulations write so much that a node that was offline for a while needs a snapshot.
         let is_write_heavy = Random::stream(seed, "values").permille(250);
         let spare_nodes = choose_spare_count(seed, &faults);

@@ -164,3 +164,20 @@ pub(crate) fn generate_network_conditions(
         NetworkConditions::BASELINE
     }
 }
+
+pub(super) fn choose_segment_bytes(
+    rng: &mut Random,
+    faults: &[Fault],
+    has_short_logs: bool,
+) -> u64 {
+    let segment_bytes = rng.log_uniform(8 << 10, 256 << 10) & !4095;
+    if has_short_logs {
+        8 << 10
+    } else if faults.contains(&Fault::Interruptions) {
+        // With large segments, replacement entries usually follow the overwritten ones in the same
+        // file.
+        256 << 10
+    } else {
+        segment_bytes
+    }
+}
