@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Self
 
 from clients import etcd_call, redis_call
+from disks import Disk
 from links import Links
 from processes import (
     TIMEOUT_S,
@@ -78,6 +79,7 @@ class Cluster:
     # The client port of each node.
     ports: list[int]
     links: Links | None = None
+    disks: Sequence[Disk] = ()
 
     def __init__(self, parent: Path) -> None:
         self.parent = parent
@@ -88,6 +90,15 @@ class Cluster:
         """Makes the nodes of raft or etcd start in these namespaces."""
         self.links = links
         return self
+
+    def on(self, disks: Sequence[Disk]) -> Self:
+        """Makes each node keep its data on its own disk."""
+        self.disks = disks
+        return self
+
+    def data_name(self, index: int) -> str:
+        """Returns the path of a node's data, relative to `directory`."""
+        raise NotImplementedError
 
     def host(self, index: int) -> str:
         return self.links.host(index) if self.links else "127.0.0.1"
@@ -104,6 +115,10 @@ class Cluster:
         self.directory = Path(tempfile.mkdtemp(prefix="cluster-", dir=self.parent.absolute()))
         try:
             self.ports = free_ports(self.nodes)
+            for index, disk in enumerate(self.disks):
+                link = self.directory / self.data_name(index)
+                link.parent.mkdir(exist_ok=True)
+                link.symlink_to(tempfile.mkdtemp(dir=disk.directory))
             self.start()
         except BaseException:
             self.__exit__()
@@ -212,6 +227,9 @@ class RaftCluster(Cluster):
             self.wait_for_port(port, self.host(index))
         self.control("-t", f"{TIMEOUT_S}s", "wait", "--leader")
 
+    def data_name(self, index: int) -> str:
+        return f"data/{index + 1}"
+
     def node_command(self, index: int) -> list[object]:
         overrides = [word for override in self.overrides for word in ("--set", override)]
         return [require_program(self.build.node), "-c", "raft.ini", "-n", index + 1, *overrides]
@@ -271,7 +289,10 @@ class PeerCluster(Cluster):
     def start(self) -> None:
         peer_ports = free_ports(self.nodes)
         for node, port in enumerate(self.ports, 1):
-            self.spawn([*self.server, node, f"data-{node}", port, *peer_ports])
+            self.spawn([*self.server, node, self.data_name(node - 1), port, *peer_ports])
+
+    def data_name(self, index: int) -> str:
+        return f"data-{index + 1}"
 
     def accepts_write(self, port: int) -> bool:
         self.check_processes()
@@ -299,6 +320,9 @@ class EtcdCluster(Cluster):
             command += ["--listen-client-urls", client, "--advertise-client-urls", client]
             command += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
             self.spawn([*command, *self.flags])
+
+    def data_name(self, index: int) -> str:
+        return f"n{index}.etcd"
 
     def is_leader(self, port: int) -> bool:
         self.check_processes()

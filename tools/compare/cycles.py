@@ -4,8 +4,9 @@ import json
 import subprocess
 import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from typing import Any
 
 from clusters import Cluster, RaftCluster
 from options import Options
@@ -23,6 +24,41 @@ class Sample:
     time_s: float
     cpu_ns: Counter[str]
     snapshots: int
+    disk: "DiskSample | None"
+
+
+@dataclass(frozen=True)
+class DiskSample:
+    """The counters of the leader's emulated disk."""
+
+    time_s: float
+    written_bytes: int
+    flushes: int
+    # The leader's writes to its log. Other systems don't report them.
+    syncs: int | None
+
+    @staticmethod
+    def take(cluster: Cluster, leader: int) -> "DiskSample":
+        syncs = node_status(cluster, leader)["writes"] if isinstance(cluster, RaftCluster) else None
+        return DiskSample(time.monotonic(), *cluster.disks[leader].counters(), syncs)
+
+    def since(self, first: "DiskSample") -> Metrics:
+        metrics = {"disk_bytes_per_s": (self.written_bytes - first.written_bytes) / (self.time_s - first.time_s)}
+        if self.syncs is not None and first.syncs is not None:
+            metrics["flushes"] = (self.flushes - first.flushes) / (self.syncs - first.syncs)
+        return metrics
+
+
+def node_status(cluster: RaftCluster, index: int) -> Any:
+    return json.loads(cluster.control("status", "--json"))["nodes"][index]
+
+
+def measure_disk(cluster: Cluster, run_load: Callable[[], float]) -> Metrics:
+    """Adds the figures of the leader's disk to the rate that `run_load` returns."""
+    leader = cluster.leader()
+    first = DiskSample.take(cluster, leader)
+    rate = run_load()
+    return {"rate": rate, **DiskSample.take(cluster, leader).since(first)}
 
 
 def cpu_metrics(cluster: Cluster, before: Counter[str], after: Counter[str], writes: float) -> Metrics:
@@ -32,10 +68,11 @@ def cpu_metrics(cluster: Cluster, before: Counter[str], after: Counter[str], wri
 
 
 def take_sample(cluster: RaftCluster, leader: int) -> Sample:
-    status = json.loads(cluster.control("status", "--json"))["nodes"][leader]
+    status = node_status(cluster, leader)
     if status["role"] != "leader":
         raise SystemExit("the leader changed during a round: the host is too busy")
-    return Sample(status["applied"], time.monotonic(), cluster.cpu_times_ns(leader), cluster.snapshot_count(leader))
+    counters = (time.monotonic(), cluster.cpu_times_ns(leader), cluster.snapshot_count(leader))
+    return Sample(status["applied"], *counters, DiskSample.take(cluster, leader) if cluster.disks else None)
 
 
 def measure_cycles(options: Options, cluster: RaftCluster, command: Sequence[object], min_seconds: float) -> Metrics:
@@ -63,4 +100,5 @@ def measure_cycles(options: Options, cluster: RaftCluster, command: Sequence[obj
             load.kill()
     writes = last.entries - first.entries
     rate, snapshots = writes / (last.time_s - first.time_s), last.snapshots - first.snapshots
-    return {"rate": rate, "snapshots": snapshots, **cpu_metrics(cluster, first.cpu_ns, last.cpu_ns, writes)}
+    disk = last.disk.since(first.disk) if last.disk and first.disk else {}
+    return {"rate": rate, "snapshots": snapshots, **disk, **cpu_metrics(cluster, first.cpu_ns, last.cpu_ns, writes)}

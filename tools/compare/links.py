@@ -42,7 +42,7 @@ def capacity_per_s(mbit: float, value_bytes: int, nodes: int) -> float:
 
 def call_libc(function: str, *arguments: int) -> None:
     if getattr(ctypes.CDLL(None, use_errno=True), function)(*arguments) != 0:
-        raise SystemExit(f"{function}: {os.strerror(ctypes.get_errno())}: network namespaces need root")
+        raise SystemExit(f"{function}: {os.strerror(ctypes.get_errno())}: namespaces need root")
 
 
 def hold_namespace(stack: ExitStack) -> int:

@@ -2,7 +2,8 @@
 
 from results import Table, ratio
 
-from sections.libraries import RS_BTREE, STORE
+from sections.disks import PIPELINED, RAFT_RS, REUSED, UNPIPELINED
+from sections.libraries import RS_BTREE, RS_THREAD, STORE
 from sections.production import PLAIN, PRODUCTION
 
 # The title, the quoted table and row, and the other system.
@@ -24,6 +25,11 @@ def summarize(tables: dict[str, Table]) -> Table:
         for size in (16, 256):
             cells = [tables["libraries"].cell(system, f"{size} B: writes/s") for system in (STORE, RS_BTREE)]
             rows.append([f"Native puts/s, {size} bytes, 2,048 in flight", RS_BTREE, *cells, ratio(*cells)])
+    if "disks" in tables:
+        for row, in_flight in ((UNPIPELINED, "64"), (PIPELINED, "2,048")):
+            cells = [tables["disks"].cell(row, system) for system in (REUSED, RAFT_RS)]
+            title = f"Native puts/s, 256 bytes, {in_flight} in flight, an emulated disk each"
+            rows.append([title, RS_THREAD, *cells, ratio(*cells)])
     for title, name, row, other in ROWS:
         if name in tables:
             cells = [tables[name].cell(row, system) for system in ("raft", other)]
