@@ -181,8 +181,7 @@ impl<D: Disk> EmptyDirectory<D> {
         let first_batch = Some(bootstrap.batch()).filter(|_| prev == LogId::ORIGIN);
         let block_bytes =
             first_batch.map_or(0, |first_batch| BLOCK_HEADER_BYTES + first_batch.bytes_len());
-        let preallocated_file =
-            shared.create_spare(shared.segment_bytes_for(block_bytes as u64))?;
+        let preallocated_file = shared.create_first_spare(block_bytes as u64)?;
         let record = hard_state.record();
         let cluster = Some((bootstrap.bootstrap().cluster, epoch));
         let identity = DirectoryIdentity { cluster, ..record.identity };

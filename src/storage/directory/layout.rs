@@ -29,6 +29,9 @@ pub(crate) const TEMP_SUFFIX: &str = ".tmp";
 /// The start of the name of a spare, a preallocated file that will become a segment.
 pub(crate) const SPARE_PREFIX: &str = "spare-";
 
+/// The start of the name of a compacted segment that is kept for reuse.
+pub(crate) const RETIRED_PREFIX: &str = "retired-";
+
 /// The directory that ext4 keeps at the root of a volume. The log or the snapshots may have a volume of their own.
 pub(crate) const LOST_AND_FOUND: &str = "lost+found";
 

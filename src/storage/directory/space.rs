@@ -26,7 +26,7 @@ const OVERHEAD_SEGMENTS: u64 = 4;
 /// The disk space available to a node, excluding the `MinFreeSpace` reserve.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DiskSpace {
-    /// The bytes that are free now.
+    /// The bytes that are free now, or only hold segments for reuse.
     pub free_bytes: u64,
     /// The total capacity for snapshots and entries, including existing ones. Writes by other
     /// programs change it, but the node's own writes don't.
@@ -42,7 +42,9 @@ pub(crate) fn measure<D: Disk>(shared: &SharedStorage<D>) -> io::Result<DiskSpac
         total_free_bytes.saturating_add(used_bytes).saturating_sub(shared.min_free_bytes);
     let max_segment_bytes = shared.limit_segment_bytes(max_segment_bytes_for_volume(capacity));
     Ok(DiskSpace {
-        free_bytes: total_free_bytes.saturating_sub(shared.min_free_bytes),
+        free_bytes: total_free_bytes
+            .saturating_add(shared.retired_bytes())
+            .saturating_sub(shared.min_free_bytes),
         usable_bytes: capacity.saturating_sub(OVERHEAD_SEGMENTS * max_segment_bytes),
     })
 }

@@ -23,11 +23,11 @@ pub struct FileSystemType(pub u32);
 impl FileSystemType {
     pub(super) const BTRFS: FileSystemType = FileSystemType(0x9123_683e);
     /// Also ext2 and ext3.
-    pub(super) const EXT4: FileSystemType = FileSystemType(0xef53);
+    pub(crate) const EXT4: FileSystemType = FileSystemType(0xef53);
     /// Also virtiofs, with which virtual machines share folders.
     const FUSE: FileSystemType = FileSystemType(0x6573_5546);
     pub(super) const OVERLAY: FileSystemType = FileSystemType(0x794c_7630);
-    pub(super) const XFS: FileSystemType = FileSystemType(0x5846_5342);
+    pub(crate) const XFS: FileSystemType = FileSystemType(0x5846_5342);
 
     /// The type of the file system that holds `path`.
     pub fn of(path: &Path) -> io::Result<FileSystemType> {

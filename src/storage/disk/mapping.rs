@@ -10,7 +10,7 @@ use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::io::{Errno, pwritev, retry_on_intr};
 use signal_hook::consts::SIGBUS;
 
-use super::preallocation::write_zeros;
+use super::preallocation::{ZERO_PAGE, write_zeros};
 use super::sync::{check_file_system, sync_data};
 use crate::MappedRegion;
 
@@ -23,6 +23,8 @@ pub struct FileMapping {
     map: MmapRaw,
     /// The open file behind the mapping. It reports a sync error only once, and to this process.
     file: File,
+    /// Whether the file has old bytes, which Linux reads before it lets part of a page change.
+    has_old_bytes: bool,
 }
 
 /// Blocks of at least this many bytes are normally written with a system call. Like the mapping, it
@@ -43,7 +45,26 @@ impl FileMapping {
         // folios of up to 2 MiB. One store then dirties an entire folio, and each sync writes all
         // of it.
         map.advise(Advice::Random)?;
-        Ok(FileMapping { map, file })
+        Ok(FileMapping { map, file, has_old_bytes: false })
+    }
+
+    pub(super) fn with_old_bytes(self) -> FileMapping {
+        FileMapping { has_old_bytes: true, ..self }
+    }
+
+    /// Writes `parts` with system calls. Storing the short ones through the mapping would cost a
+    /// page fault for each page, and a TLB flush on all cores when the sync write-protects the page
+    /// again.
+    fn write_all(&self, mut offset: usize, mut parts: &mut [IoSlice<'_>]) -> io::Result<()> {
+        while !parts.is_empty() {
+            let written = retry_on_intr(|| pwritev(&self.file, parts, offset as u64))?;
+            if written == 0 {
+                return Err(io::ErrorKind::WriteZero.into());
+            }
+            IoSlice::advance_slices(&mut parts, written);
+            offset += written;
+        }
+        Ok(())
     }
 }
 
@@ -73,34 +94,30 @@ impl MappedRegion for FileMapping {
         must_map: bool,
     ) -> io::Result<()> {
         let length: usize = parts.clone().map(<[u8]>::len).sum();
-        assert!(
-            offset + length <= self.map.len(),
-            "{length} bytes at {offset} of {}",
-            self.map.len()
-        );
-        if must_map && length >= PWRITE_THRESHOLD {
-            // This saves a fault for each page. If it fails, as it does before Linux 5.14, the
-            // stores fault as usual.
+        let end = offset + length;
+        assert!(end <= self.map.len(), "{offset}..{end} of {}", self.map.len());
+        let is_large = length >= PWRITE_THRESHOLD;
+        // A system call can replace a whole page of old bytes without reading it.
+        let enters_old_page = self.has_old_bytes && end > offset.next_multiple_of(ZERO_PAGE.len());
+        if !must_map && (is_large || enters_old_page) {
+            let mut slices: Vec<IoSlice<'_>> = parts.map(IoSlice::new).collect();
+            let page_end = end.next_multiple_of(ZERO_PAGE.len()).min(self.map.len());
+            if enters_old_page && page_end > end {
+                slices.push(IoSlice::new(&ZERO_PAGE[..page_end - end]));
+            }
+            return self.write_all(offset, &mut slices);
+        }
+        if is_large {
+            // These save a read and a fault for each page. If they fail, as the second does before
+            // Linux 5.14, the stores fault as usual.
+            if self.has_old_bytes {
+                let _ = self.map.advise_range(Advice::WillNeed, offset, length);
+            }
             let _ = self.map.advise_range(Advice::PopulateWrite, offset, length);
         }
-        if must_map || length < PWRITE_THRESHOLD {
-            for part in parts {
-                self.store(offset, part)?;
-                offset += part.len();
-            }
-            return Ok(());
-        }
-        // Storing the short parts through the mapping would cost a page fault for each page, and a
-        // TLB flush on all cores when the sync write-protects the page again.
-        let mut slices: Vec<IoSlice<'_>> = parts.map(IoSlice::new).collect();
-        let mut unwritten = &mut slices[..];
-        while !unwritten.is_empty() {
-            let written = retry_on_intr(|| pwritev(&self.file, unwritten, offset as u64))?;
-            if written == 0 {
-                return Err(io::ErrorKind::WriteZero.into());
-            }
-            IoSlice::advance_slices(&mut unwritten, written);
-            offset += written;
+        for part in parts {
+            self.store(offset, part)?;
+            offset += part.len();
         }
         Ok(())
     }

@@ -107,6 +107,16 @@ pub trait DiskFile: fmt::Debug + Send + Sync + 'static {
 
     /// Maps the first `length` bytes for writing. All of them must be allocated.
     fn map(&self, length: usize) -> io::Result<Self::Region>;
+
+    /// Like [`DiskFile::map`], for a file whose old contents will be overwritten. `must_map` is as
+    /// in [`MappedRegion::store_all`]. Returns `None` if another name or a reader relies on the old
+    /// contents, or if overwriting them could need free space.
+    fn map_for_reuse(&self, _length: usize, _must_map: bool) -> io::Result<Option<Self::Region>> {
+        Ok(None)
+    }
+
+    /// Makes [`DiskFile::map_for_reuse`] decline this file, in any process, while it is open.
+    fn prevent_reuse(&self) {}
 }
 
 /// A writable memory mapping of a file.
@@ -119,7 +129,8 @@ pub trait MappedRegion: fmt::Debug + Send + 'static {
     fn store(&mut self, offset: usize, bytes: &[u8]) -> io::Result<()>;
 
     /// Stores consecutive `parts` from `offset` on, like one [`MappedRegion::store`] for each. A
-    /// large block may bypass the mapping, unless `_must_map` is set.
+    /// large block may bypass the mapping, unless `_must_map` is set. In a reused file, the rest of
+    /// the last page may become zeros.
     fn store_all<'a>(
         &mut self,
         mut offset: usize,

@@ -15,7 +15,7 @@ use crate::{Disk, FileSystemType, IoCause, RealDisk};
 
 /// Zeros are written one page at a time, so that each page gets its own folio in the page cache.
 /// Larger writes create larger folios, and a small store then dirties an entire folio.
-const ZERO_PAGE: [u8; 4096] = [0; 4096];
+pub(super) static ZERO_PAGE: [u8; 4096] = [0; 4096];
 
 /// Writes to a file wait while XFS copies this much of it.
 const UNSHARE_STEP_BYTES: u64 = 4 << 20;
@@ -32,6 +32,24 @@ pub fn preallocate(file: &File, length: u64) -> io::Result<()> {
             sync_data(file)
         }
         result => result,
+    }
+}
+
+/// Makes sure that overwriting the first `length` bytes of `file` needs no free space, although a
+/// copy may have left holes or shared blocks in it. Returns `false` if that isn't possible.
+pub(super) fn reserve_for_overwrite(file: &File, length: u64) -> io::Result<bool> {
+    let result = match FileSystemType::of_file(file)? {
+        FileSystemType::XFS => unshare(file),
+        FileSystemType::EXT4 => preallocate(file, length),
+        // Others may copy on write, and then gain nothing from old space either.
+        _ => return Ok(false),
+    };
+    match result {
+        Ok(()) => Ok(true),
+        Err(error) if matches!(IoCause::of(&error), IoCause::NoSpace | IoCause::Unsupported) => {
+            Ok(false)
+        }
+        Err(error) => Err(error),
     }
 }
 
@@ -67,16 +85,16 @@ pub fn unshare_preallocated_files(directory: &Path) {
     let segments = open_segment.into_iter().chain(spares).map(|name| layout.log.join(name));
     for path in [layout.hard_state.clone()].into_iter().chain(segments) {
         // The node may have renamed the file, and its next write reports a disk that has failed.
-        let _ = unshare(&path);
+        let _ = File::options().write(true).open(path).and_then(|file| unshare(&file));
     }
 }
 
-fn unshare(path: &Path) -> io::Result<()> {
-    let file = File::options().write(true).open(path)?;
+/// Gives `file` its own block for every shared one, and for every hole.
+fn unshare(file: &File) -> io::Result<()> {
     let flags = FallocateFlags::UNSHARE_RANGE | FallocateFlags::KEEP_SIZE;
     let length = file.metadata()?.len();
     for offset in (0..length).step_by(UNSHARE_STEP_BYTES as usize) {
-        fallocate(&file, flags, offset, UNSHARE_STEP_BYTES.min(length - offset))?;
+        fallocate(file, flags, offset, UNSHARE_STEP_BYTES.min(length - offset))?;
     }
     Ok(())
 }

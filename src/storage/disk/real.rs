@@ -12,6 +12,7 @@ use rustix::io::{pread, retry_on_intr};
 
 use super::ignore_not_found;
 use super::mapping::FileMapping;
+use super::preallocation::reserve_for_overwrite;
 use super::sync::{sync_all, sync_data};
 use crate::{AccessMode, Disk, DiskFile, IoCause, NoFreeInodesError, preallocate};
 
@@ -203,6 +204,29 @@ impl DiskFile for RealFile {
 
     fn map(&self, length: usize) -> io::Result<FileMapping> {
         FileMapping::new(self.file.try_clone()?, length)
+    }
+
+    fn map_for_reuse(&self, length: usize, must_map: bool) -> io::Result<Option<FileMapping>> {
+        let is_exclusive = self.file.metadata()?.nlink() == 1 && self.file.try_lock().is_ok();
+        if !is_exclusive {
+            return Ok(None);
+        }
+        self.file.unlock()?;
+        if !reserve_for_overwrite(&self.file, length as u64)? {
+            return Ok(None);
+        }
+        // `pwritev` leaves large folios in the cache, and a short store through the mapping would
+        // make each sync write a whole one.
+        if !must_map {
+            self.drop_cache()?;
+        }
+        Ok(Some(self.map(length)?.with_old_bytes()))
+    }
+
+    fn prevent_reuse(&self) {
+        // A node holds the lock only after it has renamed the file, which the reader then notices.
+        // Where locks don't work, a node reuses nothing.
+        let _ = self.file.try_lock_shared();
     }
 }
 

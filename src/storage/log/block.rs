@@ -2,7 +2,7 @@
 //! entries is called a *mark*: it records how much of the segment is durable.
 
 use byteorder::{ByteOrder, LittleEndian};
-use raft_model::{Index, LogId, Term};
+use raft_model::{Batch, Index, LogId, Term};
 
 use crate::disk::page::{MAX_COUNTER, checksum};
 
@@ -25,6 +25,30 @@ pub(crate) struct BlockHeader {
     pub(crate) entry_bytes: u32,
     /// Everything in this file before this offset was durable when the block was written.
     pub(crate) watermark: u64,
+    /// Only in a reused segment.
+    pub(crate) digest: Option<EntryDigest>,
+}
+
+/// Ties a block's entries to its header. A torn write in a reused segment can leave a new header in
+/// front of old entries, whose own checksums are valid.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct EntryDigest(u64);
+
+impl EntryDigest {
+    pub(crate) const EMPTY: EntryDigest = EntryDigest(1);
+
+    /// It is odd, so a change of one checksum always changes the digest.
+    const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
+
+    /// Adds the next entry by its checksum, which spares a second pass over its bytes.
+    pub(crate) fn with(self, checksum: u32) -> EntryDigest {
+        EntryDigest(self.0.wrapping_mul(Self::MULTIPLIER).wrapping_add(checksum.into()))
+    }
+
+    pub(crate) fn of(batches: &[Batch]) -> EntryDigest {
+        let entries = batches.iter().flat_map(Batch::iter);
+        entries.fold(EntryDigest::EMPTY, |digest, entry| digest.with(entry.checksum()))
+    }
 }
 
 impl BlockHeader {
@@ -37,6 +61,7 @@ impl BlockHeader {
         LittleEndian::write_u64(&mut header[32..40], self.prev.index.0);
         LittleEndian::write_u64(&mut header[40..48], self.prev.term.0);
         LittleEndian::write_u32(&mut header[48..52], self.entry_bytes);
+        LittleEndian::write_u64(&mut header[56..64], self.digest.map_or(0, |digest| digest.0));
         let crc = checksum(&header, 8);
         LittleEndian::write_u32(&mut header[8..12], crc);
         header
@@ -57,12 +82,14 @@ impl BlockHeader {
         if index.0 > MAX_COUNTER {
             return None;
         }
+        let digest = LittleEndian::read_u64(&header[56..64]);
         Some(BlockHeader {
             offset,
             prev: LogId { term, index },
             entry_count: LittleEndian::read_u32(&header[12..16]),
             entry_bytes: LittleEndian::read_u32(&header[48..52]),
             watermark: LittleEndian::read_u64(&header[24..32]),
+            digest: (digest != 0).then_some(EntryDigest(digest)),
         })
     }
 
@@ -82,6 +109,11 @@ impl BlockHeader {
 
     pub(crate) fn last_index(&self) -> Index {
         self.prev.index + u64::from(self.entry_count)
+    }
+
+    /// The first and last entry, unless this is a mark.
+    pub(crate) fn entries(&self) -> Option<(Index, Index)> {
+        (self.entry_count > 0).then(|| (self.prev.index.next(), self.last_index()))
     }
 
     /// The first and, if known, the last entry that is lost if this block can't be appended to a

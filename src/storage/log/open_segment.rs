@@ -6,11 +6,12 @@ use std::{iter, mem};
 
 use raft_model::{Batch, LogId, TermRun};
 
-use super::block::{BLOCK_HEADER_BYTES, BlockHeader};
+use super::block::{BLOCK_HEADER_BYTES, BlockHeader, EntryDigest};
 use super::map::{BlockLocation, EXTENT_BYTES, Extent, ExtentBuilder, LogMap};
 use super::segment::{FIRST_BLOCK_OFFSET, SegmentHeader, SegmentSpec};
 use crate::startup::log_recovery::ScannedSegment;
-use crate::threads::shared::{SharedStorage, SpareSegment};
+use crate::threads::shared::SharedStorage;
+use crate::threads::spares::SpareSegment;
 use crate::{AccessMode, Disk, DiskFile, MappedRegion, StorageError};
 
 #[derive(Debug)]
@@ -30,7 +31,7 @@ pub(crate) struct OpenSegment<D: Disk> {
     /// durable.
     needs_mark: bool,
     /// The vectors of an earlier block, kept to reuse their allocations.
-    recycled: (Vec<TermRun>, Vec<Extent>),
+    buffers: (Vec<TermRun>, Vec<Extent>),
 }
 
 impl<D: Disk> OpenSegment<D> {
@@ -42,7 +43,7 @@ impl<D: Disk> OpenSegment<D> {
         spec: SegmentSpec,
         first_batch: Option<&Batch>,
     ) -> Result<OpenSegment<D>, StorageError> {
-        let header = spec.into_header(shared.seed, spare.capacity);
+        let header = spec.into_header(shared.seed, spare.capacity, spare.is_reused);
         let (segment, block) = OpenSegment::publish(shared, spare, header, first_batch)?;
         let mut map = shared.log_map();
         // A reset segment starts the log again after `prev`, which makes all earlier segments
@@ -81,15 +82,21 @@ impl<D: Disk> OpenSegment<D> {
             capacity: spare.capacity,
             end: FIRST_BLOCK_OFFSET,
             block_count: 0,
-            synced_end: 0,
+            synced_end: FIRST_BLOCK_OFFSET,
             needs_mark: false,
-            recycled: (Vec::new(), Vec::new()),
+            buffers: (Vec::new(), Vec::new()),
         };
+        // An old block in the first place would be mistaken for this segment's if its header is lost.
+        let mut head = header.encode();
+        head.resize(head.len() + if header.is_reused { BLOCK_HEADER_BYTES } else { 0 }, 0);
         segment
             .region
-            .store(0, &header.encode())
+            .store_all(0, iter::once(&head[..]), false)
             .map_err(StorageError::disk("write", &spare.path))?;
-        segment.sync(shared)?;
+        segment
+            .region
+            .sync(0, head.len())
+            .map_err(|source| segment.disk_error(shared, "sync", source))?;
         let block = match first_batch {
             Some(batch) => {
                 Some(segment.append(shared, header.prev, std::slice::from_ref(batch))?)
@@ -131,7 +138,7 @@ impl<D: Disk> OpenSegment<D> {
             block_count: last_segment.block_count,
             synced_end: last_segment.end,
             needs_mark: false,
-            recycled: (Vec::new(), Vec::new()),
+            buffers: (Vec::new(), Vec::new()),
         })
     }
 
@@ -172,6 +179,7 @@ impl<D: Disk> OpenSegment<D> {
             entry_bytes: u32::try_from(entry_bytes).expect("a write is smaller than 4 GiB"),
             // Lets recovery distinguish corruption before this offset from a torn write.
             watermark: self.synced_end,
+            digest: self.header.is_reused.then(|| EntryDigest::of(batches)),
         };
         assert!(self.has_space_for(entry_bytes as u64), "the block must fit in the segment");
         let encoded_header = header.encode(self.header.salt);
@@ -183,13 +191,13 @@ impl<D: Disk> OpenSegment<D> {
         self.end = header.end();
         self.block_count += 1;
         self.needs_mark = entry_count > 0;
-        let recycled = mem::take(&mut self.recycled);
-        Ok(locate_block(self.header.ordinal, header, batches, recycled))
+        let buffers = mem::take(&mut self.buffers);
+        Ok(locate_block(self.header.ordinal, header, batches, buffers))
     }
 
     /// Reuses the allocations of a block that has been added to the map.
-    pub(crate) fn recycle(&mut self, block: BlockLocation) {
-        self.recycled = (block.runs, block.extents);
+    pub(crate) fn keep_buffers(&mut self, block: BlockLocation) {
+        self.buffers = (block.runs, block.extents);
     }
 
     /// Makes everything that was stored durable.

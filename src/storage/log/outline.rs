@@ -140,6 +140,7 @@ fn build_outline<D: Disk>(
         )
         .ok()?,
         watermark: 0,
+        digest: None,
     };
     let extents = map.extents_from(header.prev.index.next(), last.index, usize::MAX);
     let location = BlockLocation { header: block_header, last, runs: map.runs().to_vec(), extents };

@@ -4,16 +4,19 @@
 //! A *block* is a header and the entries of one group commit. The header's *watermark* is the
 //! offset up to which the file was durable when the block was written. So an invalid block below a
 //! later block's watermark can't be a torn write.
+//!
+//! In a reused segment, the *tail* after the last intact block has old bytes. These may be anything,
+//! so only a block header with the segment's salt is evidence of a write.
 
 use std::path::PathBuf;
 
 use bytes::Bytes;
 use raft_model::{
-    Batch, BootstrapEntry, ByteReader, Configuration, ENTRY_FORMAT, EntryError, EntryKind,
-    EntryRef, Index, LogTime, MAX_ENTRY_BYTES, PermissionEntries, TermRun,
+    Batch, BootstrapEntry, ByteReader, Configuration, ENTRY_FORMAT, ENTRY_HEADER_BYTES, EntryError,
+    EntryKind, EntryRef, Index, LogTime, MAX_ENTRY_BYTES, PermissionEntries, TermRun,
 };
 
-use super::block::{BLOCK_HEADER_BYTES, BlockHeader};
+use super::block::{BLOCK_HEADER_BYTES, BlockHeader, EntryDigest};
 use super::map::{BlockLocation, ExtentBuilder};
 use super::segment::{FIRST_BLOCK_OFFSET, SegmentHeader};
 use crate::metadata::hard_state::DurableFloor;
@@ -38,7 +41,7 @@ pub(crate) struct SegmentScan {
     pub(crate) end: u64,
     /// Why there is no intact block at `end`.
     pub(crate) error: BlockError,
-    /// The offset just past the last non-zero byte after `end`, or `end` if there is none.
+    /// How far the segment was written after `end`, or `end` if nothing shows that it was.
     pub(crate) written_end: u64,
     /// The highest watermark (durable offset) in any valid block header at or after `end`.
     pub(crate) watermark: u64,
@@ -49,7 +52,7 @@ pub(crate) struct SegmentScan {
 /// What follows the last intact block of a segment.
 #[derive(PartialEq, Eq)]
 pub(crate) enum TailState {
-    /// Only zeros.
+    /// Only zeros, or the old bytes of a reused segment.
     Clean,
     /// The remains of an interrupted write.
     Torn,
@@ -278,7 +281,59 @@ pub(crate) fn read_block<F: DiskFile>(
     header: BlockHeader,
     mut visit: impl FnMut(&EntryRef<'_>),
 ) -> Result<Result<ScannedBlock, BlockError>, StorageError> {
-    let entries = (header.entry_count > 0).then(|| (header.prev.index + 1, header.last_index()));
+    let Some(expected) = header.digest else { return read_entries(window, ordinal, header, visit) };
+    let mut digest = EntryDigest::EMPTY;
+    let result = read_entries(window, ordinal, header, |entry| {
+        digest = digest.with(entry.checksum());
+        visit(entry);
+    });
+    let has_old_entries = match &result {
+        Ok(Ok(_)) => digest != expected,
+        // Only the entries that were written with this header can prove either of these.
+        Ok(Err(BlockError::InvalidEntries { is_corruption: true, .. }))
+        | Err(StorageError::UnsupportedFormat { .. }) => {
+            header.end() <= window.length() && stored_digest(window, &header)? != Some(expected)
+        }
+        Ok(Err(_)) | Err(_) => false,
+    };
+    if !has_old_entries {
+        return result;
+    }
+    let reason = "its entries aren't those that were written with it".to_owned();
+    let (entries, offset) = (header.entries(), header.offset);
+    Ok(Err(BlockError::InvalidEntries { entries, offset, reason, is_corruption: false }))
+}
+
+/// The digest of the checksums that are stored after `header`, or `None` if its entries can't be
+/// found by their lengths.
+fn stored_digest<F: DiskFile>(
+    window: &mut ReadWindow<'_, F>,
+    header: &BlockHeader,
+) -> Result<Option<EntryDigest>, StorageError> {
+    let (mut digest, mut position) = (EntryDigest::EMPTY, header.entries_offset());
+    for _ in 0..header.entry_count {
+        // An entry starts with its length and its checksum.
+        let mut reader = ByteReader::new(window.get(position, 8)?);
+        let (Ok(length), Ok(checksum)) = (reader.u32("length"), reader.u32("checksum")) else {
+            return Ok(None);
+        };
+        position += u64::from(length);
+        if (length as usize) < ENTRY_HEADER_BYTES || position > header.end() {
+            return Ok(None);
+        }
+        digest = digest.with(checksum);
+    }
+    Ok(Some(digest))
+}
+
+/// Like [`read_block`], but ignores the digest.
+fn read_entries<F: DiskFile>(
+    window: &mut ReadWindow<'_, F>,
+    ordinal: u64,
+    header: BlockHeader,
+    mut visit: impl FnMut(&EntryRef<'_>),
+) -> Result<Result<ScannedBlock, BlockError>, StorageError> {
+    let entries = header.entries();
     let invalid = |offset, reason: String, is_corruption| {
         Ok(Err(BlockError::InvalidEntries { entries, offset, reason, is_corruption }))
     };
@@ -387,29 +442,32 @@ impl ScannedBlock {
     }
 }
 
-/// Searches the segment after `scan.end` for non-zero bytes and valid block headers.
+/// Searches the segment after `scan.end` for signs of later writes.
 pub(crate) fn scan_tail<F: DiskFile>(
     window: &mut ReadWindow<'_, F>,
     header: &SegmentHeader,
     scan: &mut SegmentScan,
 ) -> Result<(), StorageError> {
-    let alignment = u64::from(header.alignment);
+    let (alignment, length) = (u64::from(header.alignment), window.length());
     let mut offset = scan.end;
-    while offset < window.length() {
+    while offset < length {
         let next = (offset / alignment + 1) * alignment;
         let bytes = window.get(offset, (next - offset) as usize)?;
         // The tail is almost entirely zeros. ORing the bytes detects that much faster than
         // searching for the last non-zero byte.
-        let is_written = bytes.iter().fold(0, |acc, byte| acc | byte) != 0;
+        let is_written = !header.is_reused && bytes.iter().fold(0, |acc, byte| acc | byte) != 0;
         if is_written && let Some(last) = bytes.iter().rposition(|&byte| byte != 0) {
             scan.written_end = offset + last as u64 + 1;
-            if offset.is_multiple_of(alignment)
-                && let Some(block) = BlockHeader::decode(bytes, header.salt, offset)
-            {
-                scan.watermark = scan.watermark.max(block.watermark);
-                if offset > header.align_up(scan.end) && scan.next_header.is_none() {
-                    scan.next_header = Some(block);
-                }
+        }
+        if offset.is_multiple_of(alignment)
+            && let Some(block) = BlockHeader::decode(bytes, header.salt, offset)
+        {
+            if header.is_reused {
+                scan.written_end = scan.written_end.max(block.end().min(length));
+            }
+            scan.watermark = scan.watermark.max(block.watermark);
+            if offset > header.align_up(scan.end) && scan.next_header.is_none() {
+                scan.next_header = Some(block);
             }
         }
         offset = next;

@@ -8,7 +8,10 @@ use crate::directory::layout::segment_name;
 use crate::disk::page::{PAGE_BYTES, PageError, PageKind, read_counter};
 use crate::metadata::identity::DirectoryIdentity;
 
-pub(crate) const PAGE_KIND: PageKind = PageKind { magic: "RAFTSEGM", format: 1 };
+const PAGE_KIND: PageKind = PageKind { magic: "RAFTSEGM", format: 1 };
+
+/// A reused segment has a format of its own, because releases up to 0.12 would misread its old bytes.
+const REUSED_PAGE_KIND: PageKind = PageKind { format: 2, ..PAGE_KIND };
 
 pub(crate) const FIRST_BLOCK_OFFSET: u64 = PAGE_BYTES as u64;
 
@@ -20,6 +23,9 @@ pub(crate) const BLOCK_ALIGNMENT: u32 = 512;
 
 /// The page flag for `SegmentHeader::reset`.
 const FLAG_RESET: u16 = 2;
+
+/// The page flag for `SegmentHeader::is_reused`.
+const FLAG_REUSED: u16 = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct SegmentHeader {
@@ -37,6 +43,8 @@ pub(crate) struct SegmentHeader {
     pub(crate) alignment: u32,
     /// Whether the segment resets the log, making all segments with lower ordinals obsolete.
     pub(crate) reset: bool,
+    /// Whether the file was an earlier segment, so that old bytes follow its blocks, and not zeros.
+    pub(crate) is_reused: bool,
 }
 
 impl SegmentHeader {
@@ -50,11 +58,13 @@ impl SegmentHeader {
         body.put_u64_le(self.file_bytes);
         body.put_u32_le(self.alignment);
         let reset_flag = if self.reset { FLAG_RESET } else { 0 };
-        PAGE_KIND.encode(self.identity.flags() | reset_flag, &body)
+        let (kind, reused_flag) =
+            if self.is_reused { (REUSED_PAGE_KIND, FLAG_REUSED) } else { (PAGE_KIND, 0) };
+        kind.encode(self.identity.flags() | reset_flag | reused_flag, &body)
     }
 
     pub(crate) fn decode(page: &[u8]) -> Result<SegmentHeader, PageError> {
-        let (flags, body) = PAGE_KIND.decode(page)?;
+        let (flags, body) = REUSED_PAGE_KIND.decode(page)?;
         let mut reader = ByteReader::new(body);
         let identity = DirectoryIdentity::decode_fields(flags, &mut reader)?;
         let ordinal = read_counter(&mut reader, "ordinal")?;
@@ -67,8 +77,8 @@ impl SegmentHeader {
             return Err(reader.invalid("alignment", 4, u64::from(alignment)).into());
         }
         let prev = LogId { term, index };
-        let reset = flags & FLAG_RESET != 0;
-        Ok(SegmentHeader { identity, ordinal, prev, salt, file_bytes, alignment, reset })
+        let (reset, is_reused) = (flags & FLAG_RESET != 0, flags & FLAG_REUSED != 0);
+        Ok(SegmentHeader { identity, ordinal, prev, salt, file_bytes, alignment, reset, is_reused })
     }
 
     pub(crate) fn file_name(&self) -> String {
@@ -112,10 +122,10 @@ pub(crate) struct SegmentSpec {
 }
 
 impl SegmentSpec {
-    pub(crate) fn into_header(self, seed: u64, file_bytes: u64) -> SegmentHeader {
+    pub(crate) fn into_header(self, seed: u64, file_bytes: u64, is_reused: bool) -> SegmentHeader {
         let SegmentSpec { identity, ordinal, prev, reset, boot } = self;
         let (salt, alignment) = (derive_salt(seed, boot.0, ordinal), BLOCK_ALIGNMENT);
-        SegmentHeader { identity, ordinal, prev, salt, file_bytes, alignment, reset }
+        SegmentHeader { identity, ordinal, prev, salt, file_bytes, alignment, reset, is_reused }
     }
 }
 

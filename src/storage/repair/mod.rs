@@ -423,7 +423,8 @@ fn read_entries<D: Disk>(
 
 /// A block without a file position. During a repair, the map only needs the entry ids.
 fn placeholder_block(prev: LogId, last: LogId, runs: Vec<TermRun>) -> BlockLocation {
-    let header = BlockHeader { offset: 0, prev, entry_count: 0, entry_bytes: 0, watermark: 0 };
+    let header =
+        BlockHeader { offset: 0, prev, entry_count: 0, entry_bytes: 0, watermark: 0, digest: None };
     BlockLocation { header, last, runs, extents: Vec::new() }
 }
 

@@ -123,7 +123,7 @@ impl<D: Disk> LogRepair<D> {
             ..record.identity
         };
         let spec = SegmentSpec { identity, ordinal, prev: base, reset: true, boot: record.boot };
-        let header = spec.into_header(self.seed, 0);
+        let header = spec.into_header(self.seed, 0, false);
         let writer = SegmentWriter::create(&self.disk, &self.layout, header)?;
         Ok(Resync { repair: self, writer, header, term, last: base, fetched_entries: 0 })
     }

@@ -38,7 +38,7 @@ impl<D: Disk> SegmentWriter<D> {
             disk: disk.clone(),
             file,
             path,
-            header,
+            header: SegmentHeader { is_reused: false, ..header },
             end: FIRST_BLOCK_OFFSET,
             block_count: 0,
         })
@@ -55,7 +55,8 @@ impl<D: Disk> SegmentWriter<D> {
         let entry_bytes = u32::try_from(entries.len()).expect("a block is smaller than 4 GiB");
         // The watermark claims that everything before this block is durable. That holds because the
         // whole file is synced before it becomes part of the log.
-        let block = BlockHeader { offset, prev, entry_count, entry_bytes, watermark: offset };
+        let block =
+            BlockHeader { offset, prev, entry_count, entry_bytes, watermark: offset, digest: None };
         self.write(offset, &block.encode(self.header.salt))?;
         self.write(block.entries_offset(), entries)?;
         self.end = block.end();

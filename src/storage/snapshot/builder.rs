@@ -13,7 +13,8 @@ use crate::directory::layout::DirectoryLayout;
 use crate::threads::shared::SharedStorage;
 use crate::{AccessMode, Disk, DiskFile, StorageError};
 
-const SYNC_INTERVAL_BYTES: u64 = 1 << 20;
+/// The size of a step if nothing else needs the disk.
+const STEP_BYTES: u64 = 1 << 20;
 
 /// A snapshot that is being written.
 #[derive(Debug)]
@@ -56,7 +57,7 @@ pub(crate) fn build<D: Disk>(
 ) -> Result<SnapshotId, StorageError> {
     let mut builder = SnapshotBuilder::start(shared, header, source)?;
     loop {
-        if let BuildProgress::Saved(id) = builder.step(shared, SYNC_INTERVAL_BYTES)? {
+        if let BuildProgress::Saved(id) = builder.step(shared, STEP_BYTES)? {
             return Ok(id);
         }
     }
@@ -73,7 +74,7 @@ impl<D: Disk> SnapshotBuilder<D> {
         let mut header_bytes = Vec::new();
         let encoder = SnapshotEncoder::start(&header, &mut header_bytes);
         let min_bytes = (header_bytes.len() as u64).saturating_add(source.min_bytes());
-        shared.check_space(&shared.layout.snapshots, min_bytes)?;
+        shared.check_snapshot_space(min_bytes)?;
         let map_error =
             StorageError::disk_or_no_space("create", &temp_path, header_bytes.len() as u64);
         let file = shared.disk.open(&temp_path, AccessMode::Create).map_err(map_error)?;
@@ -88,7 +89,7 @@ impl<D: Disk> SnapshotBuilder<D> {
             encoder,
             buffer: header_bytes,
         };
-        let result = builder.flush();
+        let result = builder.flush(shared);
         builder.abort_if_no_space(shared, result)?;
         Ok(builder)
     }
@@ -165,15 +166,16 @@ impl<D: Disk> SnapshotBuilder<D> {
         {
             state = self.encoder.encode_chunks(source.as_mut(), &mut self.buffer);
         }
-        self.flush()?;
+        self.flush(shared)?;
         let is_finished = state == SourceState::Finished;
         if is_finished {
             self.check_source()?;
             self.encoder.encode_footer(&mut self.buffer);
-            self.flush()?;
+            self.flush(shared)?;
         }
         let unsynced_bytes = self.written_bytes - self.synced_bytes;
-        if is_finished || unsynced_bytes >= SYNC_INTERVAL_BYTES {
+        // Unsynced bytes would reach the disk in one burst, which the log would have to wait for.
+        if unsynced_bytes > 0 {
             self.file.sync().map_err(StorageError::disk_or_no_space(
                 "sync",
                 &self.temp_path,
@@ -201,8 +203,9 @@ impl<D: Disk> SnapshotBuilder<D> {
         Ok(())
     }
 
-    fn flush(&mut self) -> Result<(), StorageError> {
+    fn flush(&mut self, shared: &SharedStorage<D>) -> Result<(), StorageError> {
         let bytes = self.buffer.len() as u64;
+        shared.make_room(&shared.layout.snapshots, bytes)?;
         let map_error = StorageError::disk_or_no_space("write", &self.temp_path, bytes);
         self.file.write_at(self.written_bytes, &self.buffer).map_err(map_error)?;
         self.written_bytes += bytes;

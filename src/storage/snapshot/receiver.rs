@@ -188,7 +188,7 @@ impl<D: Disk> SnapshotReceiver<D> {
         shared: &SharedStorage<D>,
         id: SnapshotId,
     ) -> Result<SnapshotReceiver<D>, StorageError> {
-        shared.check_space(&shared.layout.snapshots, id.bytes)?;
+        shared.check_snapshot_space(id.bytes)?;
         let result = SnapshotReceiver::create_files(shared, id);
         if matches!(result, Err(StorageError::NoSpace { .. })) {
             let progress_path = shared.layout.transfer_progress();

@@ -191,6 +191,7 @@ impl<D: Disk> SnapshotWorker<D> {
                 old.discard(&self.shared)?;
             }
         }
+        self.shared.make_room(&self.shared.layout.snapshots, bytes.len() as u64)?;
         let result = match self.receiver.take() {
             Some(receiver) => Ok(receiver),
             None => SnapshotReceiver::start(&self.shared, id),

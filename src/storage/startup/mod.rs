@@ -516,7 +516,7 @@ fn start_segment<D: Disk>(
     reset_base: Option<LogId>,
     boot: Boot,
 ) -> Result<OpenSegment<D>, StorageError> {
-    let spare = shared.create_spare(shared.segment_bytes_for(0))?;
+    let spare = shared.create_first_spare(0)?;
     let replaces_last = last_segment.block_count == 0 && reset_base.is_none();
     let last_header = &last_segment.header;
     let ordinal = if replaces_last { last_header.ordinal } else { last_header.ordinal + 1 };

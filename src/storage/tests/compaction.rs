@@ -172,7 +172,7 @@ fn compaction_retains_entries_within_size_limit() {
     // Returns (segments removed, base index, log bytes).
     let mut compact = |retain_after, max_bytes| {
         let (through, retain_after) = (Index(37), Index(retain_after));
-        let work = FileWork::Compact { through, retain_after, max_bytes };
+        let work = FileWork::Compact { through, retain_after, max_bytes, reuse_bytes: 0 };
         match node.file_worker.perform(work).unwrap() {
             FileReport::Compacted { segments, base, log_bytes, has_more: false } => {
                 (segments, base.index.0, log_bytes)

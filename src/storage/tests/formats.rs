@@ -45,6 +45,12 @@ fn format_lines(lines: &[(usize, Vec<u8>)]) -> String {
         .collect()
 }
 
+#[track_caller]
+pub(super) fn assert_matches_vector(vector_name: &str, bytes: &[u8]) {
+    let actual = nonzero_lines(bytes, 0);
+    assert!(expected_lines(vector_name) == actual, "[{vector_name}]\n{}", format_lines(&actual));
+}
+
 /// The progress file of a node that has received this snapshot but hasn't loaded it yet.
 fn progress_file_bytes(file: &[u8], snapshot: SnapshotId) -> Vec<u8> {
     let (disk, mut node) = new_node();

@@ -169,7 +169,7 @@ pub(super) fn compacted_disk() -> (FaultyDisk, Vec<Vec<u8>>) {
     }
     let (through, retain_after) = (Index(19), Index(19));
     node.file_worker
-        .perform(FileWork::Compact { through, retain_after, max_bytes: u64::MAX })
+        .perform(FileWork::Compact { through, retain_after, max_bytes: u64::MAX, reuse_bytes: 0 })
         .unwrap();
     (disk.after_process_exit(), log)
 }
@@ -207,7 +207,24 @@ pub(super) fn hard_state_work(hard_state: HardState, last: LogId) -> LogWork {
 
 /// Work that removes the segments containing only entries up to `through`.
 pub(super) fn compact_work(through: u64) -> FileWork {
-    FileWork::Compact { through: Index(through), retain_after: Index(u64::MAX), max_bytes: 0 }
+    compact_for_reuse(through, 0)
+}
+
+/// Like `compact_work`, but keeps up to `reuse_bytes` of the segments for reuse.
+pub(super) fn compact_for_reuse(through: u64, reuse_bytes: u64) -> FileWork {
+    let (through, retain_after) = (Index(through), Index(u64::MAX));
+    FileWork::Compact { through, retain_after, max_bytes: 0, reuse_bytes }
+}
+
+pub(super) const PREPARE_SPARES: FileWork = FileWork::PrepareSpares { budget: 1 << 20 };
+
+/// Prepares the spare segments, and returns the number of steps that it took.
+pub(super) fn prepare_spares<D: Disk>(file_worker: &mut FileWorker<D>) -> usize {
+    let mut steps = 1;
+    while let FileReport::SparesPending = file_worker.perform(PREPARE_SPARES).unwrap() {
+        steps += 1;
+    }
+    steps
 }
 
 /// Appends a batch after `prev`. If the batch is in a later term, also persists that term.

@@ -15,6 +15,7 @@ mod real_disk;
 mod recovery;
 mod repair;
 mod restore;
+mod reuse;
 mod snapshot_corruption;
 mod snapshot_crash;
 mod snapshot_harness;

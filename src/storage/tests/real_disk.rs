@@ -19,10 +19,7 @@ fn log_survives_reopen() {
     let path = dir.path().join("some/where/1");
     let mut node = open_real(&path);
     append(&mut node.writer, log_id(0, 1), commands(1, 2, 20, 300));
-    assert!(matches!(
-        node.file_worker.perform(FileWork::CreateSpare).unwrap(),
-        FileReport::SpareReady
-    ));
+    prepare_spares(&mut node.file_worker);
     append(&mut node.writer, log_id(1, 21), commands(1, 22, 3, 4000));
     append(&mut node.writer, log_id(1, 24), commands(1, 25, 2, 30_000));
     append(&mut node.writer, log_id(1, 20), commands(2, 21, 1, 17));
@@ -83,7 +80,7 @@ fn concurrent_writes_are_not_reported_as_corruption() {
                 let last = batch.last();
                 append(&mut writer, prev, batch);
                 if round % 50 == 7 {
-                    file_worker.perform(FileWork::CreateSpare).unwrap();
+                    file_worker.perform(PREPARE_SPARES).unwrap();
                     writer.perform(LogWork::Mark).unwrap();
                 }
                 prev = last;

@@ -370,19 +370,21 @@ fn directory_stays_locked_until_both_workers_are_dropped() {
 fn newer_format_is_rejected_without_modifying_files() {
     let disk = crashed_disk();
     let segment = disk.files_with_extension("seg")[0].clone();
-    for (file, offset) in
-        [(data_path("identity"), 0), (data_path("hardstate"), 32_768), (segment.clone(), 0)]
-    {
+    for (file, offset, format) in [
+        (data_path("identity"), 0, 2),
+        (data_path("hardstate"), 32_768, 2),
+        (segment.clone(), 0, 3),
+    ] {
         let newer = disk.deep_clone();
         newer.corrupt(&file, |bytes| {
             // Byte 8 of a page or an entry is its format version.
-            bytes[offset + 8] = 2;
+            bytes[offset + 8] = format;
             fix_checksum(&mut bytes[offset..offset + 4096], 12);
         });
         let before = newer.all_bytes();
         let error = start(&newer).unwrap_err();
         assert_eq!(error.class(), ErrorClass::Configuration, "{error}");
-        assert!(error.to_string().contains("format 2"), "{error}");
+        assert!(error.to_string().contains(&format!("format {format}")), "{error}");
         assert_eq!(before, newer.all_bytes());
     }
     disk.corrupt(&segment, |bytes| {

@@ -14,7 +14,9 @@ fn disk_with_snapshots(payload_bytes: usize) -> FaultyDisk {
     build_snapshot(&mut node.file_worker, OLDER_SNAPSHOT, payload_bytes).unwrap();
     build_snapshot(&mut node.file_worker, NEWEST_SNAPSHOT, payload_bytes).unwrap();
     let (through, retain_after) = (OLDER_SNAPSHOT.index, OLDER_SNAPSHOT.index);
-    node.file_worker.perform(FileWork::Compact { through, retain_after, max_bytes: 0 }).unwrap();
+    node.file_worker
+        .perform(FileWork::Compact { through, retain_after, max_bytes: 0, reuse_bytes: 0 })
+        .unwrap();
     disk.after_process_exit()
 }
 

@@ -153,30 +153,19 @@ fn rotation_consumes_spare_and_requests_another() {
     let (_, mut node) = new_node();
     let write = |prev, batch| write_work(Some(hard_state_in_term(1)), prev, vec![batch]);
     let report = node.writer.perform(write(log_id(0, 1), commands(1, 2, 1, 100))).unwrap();
-    assert_eq!(report.spares_needed, 2);
-    for _ in 0..3 {
-        create_spare(&mut node.file_worker);
-    }
+    assert!(report.needs_spares);
+    prepare_spares(&mut node.file_worker);
     let report = node.writer.perform(write(log_id(1, 2), commands(1, 3, 1, 9000))).unwrap();
     let LogOutcome::Written { rotation, .. } = report.outcome else { panic!("{report:?}") };
-    assert_eq!((rotation, report.spares_needed), (SegmentRotation::None, 0));
+    assert_eq!((rotation, report.needs_spares), (SegmentRotation::None, false));
     let report = node.writer.perform(write(log_id(1, 3), commands(1, 4, 1, 9000))).unwrap();
     let LogOutcome::Written { rotation, .. } = report.outcome else { panic!("{report:?}") };
-    assert_eq!((rotation, report.spares_needed), (SegmentRotation::WithSpare, 1));
+    assert_eq!((rotation, report.needs_spares), (SegmentRotation::WithSpare, true));
     let report = node.writer.perform(write(log_id(1, 4), commands(1, 5, 1, 100))).unwrap();
-    assert_eq!(report.spares_needed, 1, "the spare is requested until it is ready");
-    create_spare(&mut node.file_worker);
+    assert!(report.needs_spares, "the spare is requested until it is ready");
+    prepare_spares(&mut node.file_worker);
     let report = node.writer.perform(write(log_id(1, 5), commands(1, 6, 1, 100))).unwrap();
-    assert_eq!(report.spares_needed, 0);
-}
-
-/// Creates a spare segment, and returns the number of steps that it took.
-fn create_spare<D: Disk>(file_worker: &mut FileWorker<D>) -> usize {
-    let mut steps = 1;
-    while let FileReport::SparePending = file_worker.perform(FileWork::CreateSpare).unwrap() {
-        steps += 1;
-    }
-    steps
+    assert!(!report.needs_spares);
 }
 
 #[test]
@@ -185,16 +174,17 @@ fn spare_is_zero_filled_in_steps_unless_blocks_are_large() {
     let disk = MemoryDisk::default();
     let mut node =
         bootstrap_node(&disk, OpenOptions { segment_bytes: 4 * MIB as u64, ..options() });
-    assert_eq!(create_spare(&mut node.file_worker), 1, "the first spare may be needed immediately");
-    assert_eq!(create_spare(&mut node.file_worker), 32);
-    assert_eq!(create_spare(&mut node.file_worker), 1, "the pool is full");
+    assert_eq!(prepare_spares(&mut node.file_worker), 2 + 8, "two files, and 8 MiB of zeros");
+    assert_eq!(prepare_spares(&mut node.file_worker), 1, "the pool is full");
     let mut last = log_id(0, 1);
     for _ in 0..5 {
         let batch = commands(1, last.index.0 + 1, 1, MIB);
         append(&mut node.writer, last, batch.clone());
         last = batch.last();
     }
-    assert_eq!(create_spare(&mut node.file_worker), 1, "the first segment had large blocks");
+    assert_eq!(prepare_spares(&mut node.file_worker), 1, "the first segment had large blocks");
+    assert!(node.writer.perform(LogWork::Mark).unwrap().needs_spares, "the log is idle");
+    assert_eq!(prepare_spares(&mut node.file_worker), 4);
 }
 
 /// The lengths of the log's files in ascending order, including spares.
@@ -212,18 +202,13 @@ fn segments_start_small_and_grow_with_log() {
     const MIB: u64 = 1 << 20;
     let disk = MemoryDisk::default();
     let mut node = bootstrap_node(&disk, OpenOptions { segment_bytes: 16 * MIB, ..options() });
-    let replenish_spares = |file_worker: &mut FileWorker<MemoryDisk>| {
-        for _ in 0..2 {
-            create_spare(file_worker);
-        }
-    };
-    replenish_spares(&mut node.file_worker);
+    prepare_spares(&mut node.file_worker);
     assert_eq!(log_file_sizes(&disk), [4 * MIB; 3]);
     for index in 2..30 {
         let term = if index == 2 { 0 } else { 1 };
         let batch = commands(1, index, 1, MIB as usize);
         append(&mut node.writer, log_id(term, index - 1), batch);
-        replenish_spares(&mut node.file_worker);
+        prepare_spares(&mut node.file_worker);
     }
     // The three initial files, and then each as large as the log was at its creation, rounded up.
     assert_eq!(log_file_sizes(&disk), [4, 4, 4, 8, 8, 16, 16, 16].map(|length| length * MIB));
@@ -235,9 +220,7 @@ fn undersized_spares_are_replaced() {
     let disk = MemoryDisk::default();
     let mut node = bootstrap_node(&disk, OpenOptions { segment_bytes: 16 * MIB, ..options() });
     for index in 2..7 {
-        for _ in 0..2 {
-            create_spare(&mut node.file_worker);
-        }
+        prepare_spares(&mut node.file_worker);
         let term = if index == 2 { 0 } else { 1 };
         let batch = commands(1, index, 1, 5 << 20);
         let work = write_work(Some(hard_state_in_term(1)), log_id(term, index - 1), vec![batch]);
@@ -327,10 +310,7 @@ fn memory_disk_supports_log_operations() {
     let mut node = bootstrap_node(&disk, options());
     let batch = commands(1, 2, 40, 900);
     append(&mut node.writer, log_id(0, 1), batch.clone());
-    assert!(matches!(
-        node.file_worker.perform(FileWork::CreateSpare).unwrap(),
-        FileReport::SpareReady
-    ));
+    prepare_spares(&mut node.file_worker);
     append(&mut node.writer, log_id(1, 41), commands(1, 42, 1, 900));
     assert_eq!(read_entries(&mut node.file_worker, 2, Index(41)), encoded_entries(&batch));
     node.writer.perform(LogWork::Stop).unwrap();

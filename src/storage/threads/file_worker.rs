@@ -1,5 +1,5 @@
-//! The file thread's worker. It preallocates spare segments, reads old entries, handles snapshots
-//! and removes compacted segments.
+//! The file thread's worker. It prepares spare segments, reads old entries, handles snapshots and
+//! compacts the log.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use raft_model::{Batch, Index, MAX_ENTRY_BYTES, SnapshotId};
 
-use super::shared::{SharedStorage, SpareSegment};
+use super::shared::SharedStorage;
 use crate::directory::space;
 use crate::log::map::Extent;
 use crate::log::outline::OutlineWriter;
@@ -29,7 +29,6 @@ const MAX_READ_BYTES: u64 = 4 * MAX_ENTRY_BYTES as u64;
 #[derive(Debug)]
 pub struct FileWorker<D: Disk> {
     shared: Arc<SharedStorage<D>>,
-    pending_spare: Option<SpareSegment<D>>,
     reader: EntryReader<D>,
     snapshots: SnapshotWorker<D>,
     outline_writer: OutlineWriter,
@@ -44,7 +43,6 @@ impl<D: Disk> FileWorker<D> {
         let snapshots = SnapshotWorker::new(shared.clone(), retained, partial)?;
         Ok(FileWorker {
             shared,
-            pending_spare: None,
             reader: EntryReader::new(),
             snapshots,
             outline_writer: OutlineWriter::default(),
@@ -59,9 +57,9 @@ impl<D: Disk> FileWorker<D> {
     /// the start of the log, or removes entries that the second newest snapshot doesn't cover.
     pub fn perform(&mut self, work: FileWork) -> Result<FileReport, StorageError> {
         match work {
-            FileWork::CreateSpare => match self.shared.replenish_spares(&mut self.pending_spare) {
-                Ok(true) => Ok(FileReport::SpareReady),
-                Ok(false) => Ok(FileReport::SparePending),
+            FileWork::PrepareSpares { budget } => match self.shared.prepare_spares(budget) {
+                Ok(()) if self.shared.needs_spares() => Ok(FileReport::SparesPending),
+                Ok(()) => Ok(FileReport::SparesReady),
                 Err(error) if error.class() == ErrorClass::NoSpace => {
                     Ok(FileReport::NoSpaceForSpare(error))
                 }
@@ -103,7 +101,7 @@ impl<D: Disk> FileWorker<D> {
                 let base = self.shared.log_map().base();
                 self.snapshots.remove_all_except(&keep, base)
             }
-            FileWork::MeasureSpace => Ok(FileReport::Space(space::measure(&self.shared).ok())),
+            FileWork::MeasureSpace => self.measure_space(),
             FileWork::WriteOutline => {
                 Ok(FileReport::OutlineWritten { has_more: self.outline_writer.step(&self.shared) })
             }
@@ -111,10 +109,20 @@ impl<D: Disk> FileWorker<D> {
                 drop(value);
                 Ok(FileReport::Freed)
             }
-            FileWork::Compact { through, retain_after, max_bytes } => {
-                self.compact(through, retain_after, max_bytes)
+            FileWork::Compact { through, retain_after, max_bytes, reuse_bytes } => {
+                self.compact(through, retain_after, max_bytes, reuse_bytes)
             }
         }
+    }
+
+    fn measure_space(&self) -> Result<FileReport, StorageError> {
+        let space = space::measure(&self.shared).ok();
+        // Other programs need space too, and can't ask for it.
+        if let Some(space) = space {
+            let margin_bytes = self.shared.max_segment_bytes();
+            self.shared.remove_retired_above(space.free_bytes.saturating_sub(margin_bytes))?;
+        }
+        Ok(FileReport::Space(space))
     }
 
     fn read_entries(
@@ -174,6 +182,7 @@ impl<D: Disk> FileWorker<D> {
         through: Index,
         retain_after: Index,
         max_bytes: u64,
+        reuse_bytes: u64,
     ) -> Result<FileReport, StorageError> {
         let base = self.shared.log_map().base().index;
         let compaction_limit = self.snapshots.compaction_limit(base);
@@ -182,7 +191,9 @@ impl<D: Disk> FileWorker<D> {
             "can't compact through {through}: snapshots only cover {compaction_limit}"
         );
         let obsolete_count = self.remove_obsolete_segments()?;
-        if !self.shared.obsolete_segments().is_empty() {
+        if !self.shared.obsolete_segments().is_empty()
+            || self.shared.remove_retired_above(reuse_bytes)?
+        {
             return Ok(self.compaction_report(obsolete_count, true));
         }
         let (headers, has_more) = {
@@ -194,7 +205,7 @@ impl<D: Disk> FileWorker<D> {
         };
         for header in &headers {
             self.reader.close(header.ordinal);
-            self.remove_segment(&self.shared.layout.log.join(header.file_name()))?;
+            self.shared.retire(&self.shared.layout.log.join(header.file_name()), reuse_bytes)?;
         }
         Ok(self.compaction_report(obsolete_count + headers.len(), has_more))
     }
@@ -209,7 +220,8 @@ impl<D: Disk> FileWorker<D> {
             self.reader = EntryReader::new();
         }
         for path in &obsolete {
-            self.remove_segment(path)?;
+            self.shared.remove(path)?;
+            self.shared.sync_log_directory()?;
             self.shared.obsolete_segments().remove(0);
         }
         Ok(obsolete.len())
@@ -218,12 +230,6 @@ impl<D: Disk> FileWorker<D> {
     fn compaction_report(&self, segments: usize, has_more: bool) -> FileReport {
         let map = self.shared.log_map();
         FileReport::Compacted { segments, has_more, base: map.base(), log_bytes: map.total_bytes() }
-    }
-
-    fn remove_segment(&self, path: &std::path::Path) -> Result<(), StorageError> {
-        let (disk, log) = (&self.shared.disk, &self.shared.layout.log);
-        disk.remove(path).map_err(StorageError::disk("remove", path))?;
-        disk.sync_directory(log).map_err(StorageError::disk("sync", log))
     }
 }
 

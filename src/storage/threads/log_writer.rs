@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use raft_model::{Batch, BootstrapEntry, HardState, LogId, WriteSeq};
 
-use super::shared::{SharedStorage, SpareSegment};
+use super::shared::SharedStorage;
+use super::spares::SpareSegment;
 use crate::log::block::BLOCK_HEADER_BYTES;
 use crate::log::open_segment::OpenSegment;
 use crate::log::segment::SegmentSpec;
@@ -67,7 +68,10 @@ impl<D: Disk> LogWriter<D> {
             LogWork::Write { seq, hard_state, prev, batches } => {
                 self.write(seq, hard_state, prev, &batches)
             }
-            LogWork::Mark => self.write_mark().map(|()| LogOutcome::Marked),
+            LogWork::Mark => {
+                self.shared.spares.record_idle_log();
+                self.write_mark().map(|()| LogOutcome::Marked)
+            }
             LogWork::Reset { seq, hard_state, base } => self.reset(seq, hard_state, base),
             LogWork::Rebootstrap { bootstrap } => self.rebootstrap(&bootstrap),
             LogWork::Stop => self.stop(),
@@ -87,7 +91,7 @@ impl<D: Disk> LogWriter<D> {
                     outcome,
                     overhead_bytes,
                     unused_bytes,
-                    spares_needed: self.shared.spares_needed(),
+                    needs_spares: self.shared.needs_spares(),
                 })
             }
             Err(error) => {
@@ -136,7 +140,7 @@ impl<D: Disk> LogWriter<D> {
                 self.shared.log_map().add_block(&block),
                 "the log contains the preceding entry"
             );
-            self.segment.recycle(block);
+            self.segment.keep_buffers(block);
         }
         Ok(LogOutcome::Written { seq, bytes, rotation })
     }
@@ -186,13 +190,12 @@ impl<D: Disk> LogWriter<D> {
         let (spare, rotation) = match self.shared.take_spare(block_bytes)? {
             Some(spare) => (spare, SegmentRotation::WithSpare),
             None => {
-                let bytes = self.shared.segment_bytes_for(block_bytes);
-                (self.shared.create_spare_checked(bytes)?, SegmentRotation::WithoutSpare)
+                (self.shared.reuse_or_create_spare(block_bytes)?, SegmentRotation::WithoutSpare)
             }
         };
         // The next segment's header implies that everything before it is durable.
         self.segment.sync(&self.shared)?;
-        self.shared.record_mean_block_bytes(self.segment.mean_block_bytes());
+        self.shared.spares.record_mean_block_bytes(self.segment.mean_block_bytes());
         let prev = self.shared.log_map().last();
         self.start_segment(spare, prev, false, None)?;
         Ok(rotation)
@@ -208,6 +211,7 @@ impl<D: Disk> LogWriter<D> {
             Some(spare) => Ok((spare, SegmentRotation::WithSpare)),
             None => {
                 let bytes = self.shared.segment_bytes_for(bytes);
+                self.shared.make_room(&self.shared.layout.log, bytes)?;
                 Ok((self.shared.create_spare(bytes)?, SegmentRotation::WithoutSpare))
             }
         }

@@ -2,5 +2,7 @@
 
 pub(super) mod file_worker;
 pub(super) mod log_writer;
+mod retired;
 pub(super) mod shared;
+pub(super) mod spares;
 pub(super) mod work;

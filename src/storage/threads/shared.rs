@@ -1,5 +1,4 @@
-//! State shared by the storage threads, including the pool of *spares*: preallocated files that
-//! become log segments.
+//! State shared by the storage threads.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,22 +7,13 @@ use std::sync::{Mutex, MutexGuard};
 
 use raft_model::{ClusterId, Epoch};
 
-use crate::directory::layout::{DirectoryLayout, SPARE_PREFIX, TEMP_SUFFIX};
+use super::retired::RetiredFiles;
+use super::spares::SparePool;
+use crate::directory::layout::{DirectoryLayout, TEMP_SUFFIX};
 use crate::directory::space::segment_bytes_for_log;
 use crate::log::map::LogMap;
-use crate::log::segment::FIRST_BLOCK_OFFSET;
 use crate::metadata::identity::DirectoryIdentity;
-use crate::{AccessMode, Disk, DiskFile, MappedRegion, StorageError, SyncMode};
-
-const SPARE_COUNT: usize = 2;
-
-/// Spares are zero-filled, which speeds up later syncs, while the mean size of a block is below
-/// this. Larger blocks sync barely faster in a zero-filled segment, and filling writes everything
-/// twice.
-const LARGE_BLOCK_BYTES: u64 = 32 << 10;
-
-/// Each step zero-fills a quarter of a spare, up to this many bytes.
-const MAX_FILL_STEP_BYTES: u64 = 128 << 10;
+use crate::{Disk, StorageError, SyncMode};
 
 /// State shared by the log writer, the file worker and the lineage writer. The directory stays
 /// locked until all are dropped.
@@ -42,22 +32,11 @@ pub(crate) struct SharedStorage<D: Disk> {
     pub(crate) seed: u64,
     /// The in-memory index of the log's segments and entries.
     log_map: Mutex<LogMap>,
-    spares: Mutex<Vec<SpareSegment<D>>>,
+    pub(super) spares: SparePool<D>,
+    pub(super) retired: RetiredFiles,
     obsolete_segments: Mutex<Vec<PathBuf>>,
-    next_spare_id: AtomicU64,
-    /// Whether the last full segment's mean block size was at least `LARGE_BLOCK_BYTES`.
-    has_large_blocks: AtomicBool,
+    next_file_id: AtomicU64,
     _lock: D::Lock,
-}
-
-/// A preallocated, memory-mapped segment file that isn't part of the log yet.
-#[derive(Debug)]
-pub(crate) struct SpareSegment<D: Disk> {
-    pub(crate) path: PathBuf,
-    pub(crate) region: <D::File as DiskFile>::Region,
-    pub(crate) capacity: u64,
-    /// Everything before this offset is filled with zeros.
-    zeroed_end: u64,
 }
 
 /// Everything that [`SharedStorage::new`] needs besides the log map.
@@ -84,10 +63,10 @@ impl<D: Disk> SharedStorage<D> {
             maps_all_appends: AtomicBool::new(false),
             seed: parts.seed,
             log_map: Mutex::new(map),
-            spares: Mutex::new(Vec::new()),
+            spares: SparePool::new(),
+            retired: RetiredFiles::default(),
             obsolete_segments: Mutex::new(Vec::new()),
-            next_spare_id: AtomicU64::new(1),
-            has_large_blocks: AtomicBool::new(false),
+            next_file_id: AtomicU64::new(1),
             _lock: parts.lock,
         }
     }
@@ -105,84 +84,36 @@ impl<D: Disk> SharedStorage<D> {
         self.log_map().segments().back().expect("an open log has a segment").header.identity
     }
 
-    fn spares(&self) -> MutexGuard<'_, Vec<SpareSegment<D>>> {
-        self.spares.lock().expect("the spare pool lock isn't poisoned")
-    }
-
     /// The segment files that a log reset has made obsolete and that await removal, in order.
     pub(crate) fn obsolete_segments(&self) -> MutexGuard<'_, Vec<PathBuf>> {
         self.obsolete_segments.lock().expect("the obsolete segments lock isn't poisoned")
     }
 
-    pub(crate) fn spares_needed(&self) -> usize {
-        SPARE_COUNT.saturating_sub(self.spares().len())
+    /// Returns an unused name for a temporary file in the log's directory.
+    pub(super) fn new_temp_path(&self, prefix: &str) -> PathBuf {
+        let id = self.next_file_id.fetch_add(1, Ordering::Relaxed);
+        self.layout.log.join(format!("{prefix}{id}{TEMP_SUFFIX}"))
     }
 
-    /// Takes a spare that can hold a block of `bytes`. If there is none, removes the spares that
-    /// were created when the log was smaller, so that larger ones can replace them.
-    pub(super) fn take_spare(&self, bytes: u64) -> Result<Option<SpareSegment<D>>, StorageError> {
-        let mut spares = self.spares();
-        if let Some(position) =
-            spares.iter().position(|spare| spare.capacity >= min_segment_bytes(bytes))
-        {
-            return Ok(Some(spares.remove(position)));
-        }
-        let target_bytes = self.next_segment_bytes();
-        for undersized in spares.extract_if(.., |spare| spare.capacity < target_bytes) {
-            self.disk
-                .remove(&undersized.path)
-                .map_err(StorageError::disk("remove", &undersized.path))?;
-        }
-        Ok(None)
+    pub(super) fn remove(&self, path: &Path) -> Result<(), StorageError> {
+        self.disk.remove(path).map_err(StorageError::disk("remove", path))
     }
 
-    /// Records the mean block size of a segment that has filled up.
-    pub(super) fn record_mean_block_bytes(&self, mean_bytes: u64) {
-        self.has_large_blocks.store(mean_bytes >= LARGE_BLOCK_BYTES, Ordering::Relaxed);
+    pub(super) fn sync_log_directory(&self) -> Result<(), StorageError> {
+        let directory = &self.layout.log;
+        self.disk.sync_directory(directory).map_err(StorageError::disk("sync", directory))
     }
 
-    /// Performs one step of preparing a spare, unless the pool is full. `pending` holds the spare
-    /// between steps. Returns `true` when no more steps are needed.
-    pub(crate) fn replenish_spares(
-        &self,
-        pending: &mut Option<SpareSegment<D>>,
-    ) -> Result<bool, StorageError> {
-        let mut spare = match pending.take() {
-            Some(spare) => spare,
-            None if self.spares_needed() == 0 => return Ok(true),
-            None => self.create_spare_checked(self.next_segment_bytes())?,
-        };
-        if self.should_zero_fill() {
-            let step =
-                (spare.capacity / 4).next_multiple_of(FIRST_BLOCK_OFFSET).min(MAX_FILL_STEP_BYTES);
-            let length = step.min(spare.capacity - spare.zeroed_end);
-            let result = spare.region.zero_fill(spare.zeroed_end as usize, length as usize);
-            result.map_err(StorageError::disk("fill", &spare.path))?;
-            spare.zeroed_end += length;
-            if spare.zeroed_end < spare.capacity {
-                *pending = Some(spare);
-                return Ok(false);
-            }
-        }
-        self.spares().push(spare);
-        Ok(true)
-    }
-
-    /// The log must never wait for zero-filling, so it is skipped while the pool is empty: the
-    /// spare may be needed immediately.
-    fn should_zero_fill(&self) -> bool {
-        self.sync == SyncMode::Always
-            && !self.has_large_blocks.load(Ordering::Relaxed)
-            && !self.spares().is_empty()
+    pub(super) fn free_bytes(&self, directory: &Path) -> Result<u64, StorageError> {
+        let result = self.disk.free_bytes(directory);
+        result.map_err(StorageError::disk("check the free space in", directory))
     }
 
     /// Fails with [`NoSpace`](crate::ErrorClass::NoSpace) unless `directory` has space for `bytes`
-    /// in addition to the `MinFreeSpace` reserve.
+    /// in addition to the `MinFreeSpace` reserve. Removes retired files if that helps.
     pub(crate) fn check_space(&self, directory: &Path, bytes: u64) -> Result<(), StorageError> {
-        let free_bytes = self
-            .disk
-            .free_bytes(directory)
-            .map_err(StorageError::disk("check the free space in", directory))?;
+        self.make_room(directory, bytes)?;
+        let free_bytes = self.free_bytes(directory)?;
         if free_bytes >= bytes.saturating_add(self.min_free_bytes) {
             return Ok(());
         }
@@ -193,28 +124,10 @@ impl<D: Disk> SharedStorage<D> {
         Err(StorageError::NoSpace { path: directory.to_owned(), bytes, source })
     }
 
-    /// Like [`SharedStorage::create_spare`], but respects the `MinFreeSpace` reserve. Used for
-    /// spares that grow the log.
-    pub(super) fn create_spare_checked(&self, bytes: u64) -> Result<SpareSegment<D>, StorageError> {
-        self.check_space(&self.layout.log, bytes)?;
-        self.create_spare(bytes)
-    }
-
-    /// Creates, preallocates and maps a segment file of `capacity` bytes.
-    pub(crate) fn create_spare(&self, capacity: u64) -> Result<SpareSegment<D>, StorageError> {
-        let id = self.next_spare_id.fetch_add(1, Ordering::Relaxed);
-        let path = self.layout.log.join(format!("{SPARE_PREFIX}{id}{TEMP_SUFFIX}"));
-        let map_error = || StorageError::disk_or_no_space("reserve space for", &path, capacity);
-        let file = self.disk.open(&path, AccessMode::Create).map_err(map_error())?;
-        if let Err(source) = file.allocate(capacity) {
-            drop(file);
-            self.disk.remove(&path).map_err(StorageError::disk("remove", &path))?;
-            return Err(map_error()(source));
-        }
-        file.sync().map_err(StorageError::disk("sync", &path))?;
-        let length = usize::try_from(capacity).expect("a segment fits in the address space");
-        let region = file.map(length).map_err(StorageError::disk("map", &path))?;
-        Ok(SpareSegment { path, region, capacity, zeroed_end: 0 })
+    /// Checks that a snapshot of `bytes` will fit. The retired files go only as it grows, because
+    /// removing them all could take long.
+    pub(crate) fn check_snapshot_space(&self, bytes: u64) -> Result<(), StorageError> {
+        self.check_space(&self.layout.snapshots, bytes.saturating_sub(self.retired_bytes()))
     }
 
     /// Caps the size of future segments. Returns the effective limit.
@@ -224,18 +137,11 @@ impl<D: Disk> SharedStorage<D> {
         limit
     }
 
-    fn next_segment_bytes(&self) -> u64 {
-        segment_bytes_for_log(self.log_map().total_bytes())
-            .min(self.max_segment_bytes.load(Ordering::Relaxed))
+    pub(super) fn max_segment_bytes(&self) -> u64 {
+        self.max_segment_bytes.load(Ordering::Relaxed)
     }
 
-    /// The length of the next segment if it starts with a block of `bytes`.
-    pub(crate) fn segment_bytes_for(&self, bytes: u64) -> u64 {
-        self.next_segment_bytes().max(min_segment_bytes(bytes))
+    pub(super) fn next_segment_bytes(&self) -> u64 {
+        segment_bytes_for_log(self.log_map().total_bytes()).min(self.max_segment_bytes())
     }
-}
-
-/// The minimum length of a segment with a block of `bytes`.
-fn min_segment_bytes(bytes: u64) -> u64 {
-    (FIRST_BLOCK_OFFSET + bytes).next_multiple_of(FIRST_BLOCK_OFFSET)
 }

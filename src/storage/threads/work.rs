@@ -89,10 +89,8 @@ pub struct LogReport {
     pub overhead_bytes: u64,
     /// The space left unused at the end of the previous segment, if the work caused a rotation.
     pub unused_bytes: u64,
-    /// The number of missing spares (preallocated segments). Each needs one
-    /// [`FileWork::CreateSpare`]. Spares that have already been requested are included until they
-    /// are ready.
-    pub spares_needed: usize,
+    /// Whether [`FileWork::PrepareSpares`] has anything to do.
+    pub needs_spares: bool,
 }
 
 /// The work that the log thread has completed.
@@ -153,8 +151,11 @@ pub enum LineageReport {
 /// snapshot at a time.
 #[derive(Debug)]
 pub enum FileWork {
-    /// Preallocate a spare segment for the log thread, or continue with the pending one.
-    CreateSpare,
+    /// Take the next step in preparing spare segments for the log thread.
+    PrepareSpares {
+        /// The approximate number of zeros to write.
+        budget: u64,
+    },
     /// Read entries that were reported as written.
     ReadEntries {
         /// Chosen by the caller and echoed in the report.
@@ -218,8 +219,11 @@ pub enum FileWork {
         retain_after: Index,
         /// `retain_after` is honoured only while the log fits in this many bytes.
         max_bytes: u64,
+        /// Removed segments are kept for reuse up to this total size. Releases up to 0.12 can't
+        /// read a reused segment, so this must be 0 while the node may still be downgraded.
+        reuse_bytes: u64,
     },
-    /// Measure the available disk space.
+    /// Measure the available disk space. If it is short, remove a file that is kept for reuse.
     MeasureSpace,
     /// Write the outline of a sealed segment, so that startup can skip reading the segment.
     WriteOutline,
@@ -230,10 +234,10 @@ pub enum FileWork {
 /// The result of [`FileWorker::perform`](crate::FileWorker::perform).
 #[derive(Debug)]
 pub enum FileReport {
-    /// A spare is ready, or there were enough already.
-    SpareReady,
-    /// The spare isn't ready yet. Submit the same work again.
-    SparePending,
+    /// The spares are ready.
+    SparesReady,
+    /// The spares aren't ready yet. Submit the same work again.
+    SparesPending,
     /// There is no space for a spare. The log continues in its existing segments.
     NoSpaceForSpare(StorageError),
     /// The entries, verified.

@@ -316,7 +316,7 @@ fn compacted_directory() -> DirectoryFixture {
     builder.append_commands(3, 900);
     builder.take_snapshot();
     builder.append_commands(3, 100);
-    let work = FileWork::Compact { through, retain_after: through, max_bytes: 0 };
+    let work = FileWork::Compact { through, retain_after: through, max_bytes: 0, reuse_bytes: 0 };
     builder.storage.file_worker.perform(work).expect("in-memory I/O can't fail");
     builder.perform(LogWork::Stop);
     builder.finish("compacted", 0)

@@ -21,8 +21,8 @@ use raft_server::driver::{
 };
 use raft_state::kv::{FEATURE_LEVEL, Machine};
 use raft_storage::{
-    DiskSpace, FileReport, FileWork, FileWorker, LogWork, LogWriter, MemoryDisk, RecoveredStorage,
-    StorageDirectory, StorageError,
+    AccessMode, Disk, DiskFile, DiskSpace, FileReport, FileWork, FileWorker, LogWork, LogWriter,
+    MemoryDisk, RecoveredStorage, StorageDirectory, StorageError,
 };
 use raft_test_cluster::driver_setup;
 use raft_wire::{DecodedFrame, FrameReader, Reply, StorageKind, TrafficKind};
@@ -110,6 +110,8 @@ pub(super) struct Cluster {
     pub(super) no_space_for_chunks: BTreeSet<u16>,
     /// Nodes whose disk has no space for snapshots of their own state.
     pub(super) no_space_for_snapshots: BTreeSet<u16>,
+    /// How long the removal of each MiB of a file keeps a file thread busy.
+    pub(super) removal_time_per_mib: Duration,
     /// Overrides the free disk space that a node measures.
     pub(super) usable_bytes: BTreeMap<u16, u64>,
     /// How many of a node's next log reads find that the entries have been compacted.
@@ -142,6 +144,8 @@ pub(super) struct TestNode {
     file_worker: FileWorker<MemoryDisk>,
     log_queue: VecDeque<LogWork>,
     file_queue: VecDeque<FileWork>,
+    /// The report of a slow removal, and when it ends.
+    delayed_report: Option<(Time, FileReport)>,
     /// The work that is queued for the executor thread.
     pub(super) executor_job: Option<Job>,
     /// The work that is queued for the snapshot thread.
@@ -239,6 +243,7 @@ impl Cluster {
             file_worker: recovered.file_worker,
             log_queue: VecDeque::new(),
             file_queue: VecDeque::new(),
+            delayed_report: None,
             executor_job: None,
             snapshot_job: None,
             inbound: BTreeMap::new(),
@@ -403,8 +408,13 @@ impl Cluster {
         let space =
             usable_bytes.map(|bytes| DiskSpace { free_bytes: *bytes, usable_bytes: *bytes });
         let mut compacted_reads = self.compacted_reads.remove(&node_id).unwrap_or(0);
-        let TestNode { driver, writer, file_worker, log_queue, file_queue, .. } =
+        let (disk, removal_time_per_mib) =
+            (self.disks[&node_id].clone(), self.removal_time_per_mib);
+        let TestNode { driver, writer, file_worker, log_queue, file_queue, delayed_report, .. } =
             self.node(node_id);
+        if let Some((_, report)) = delayed_report.take_if(|(ends_at, _)| *ends_at <= now) {
+            driver.handle(now, DriverInput::FileDone(report));
+        }
         while !is_log_stalled && let Some(work) = log_queue.pop_front() {
             if no_log_space
                 && matches!(&work, LogWork::Write { batches, .. } if !batches.is_empty())
@@ -430,6 +440,15 @@ impl Cluster {
                 FileWork::ReadEntries { request_id, .. } if compacted_reads > 0 => {
                     compacted_reads -= 1;
                     FileReport::EntriesUnavailable { request_id }
+                }
+                FileWork::Compact { .. } | FileWork::DropSnapshots { .. }
+                    if !removal_time_per_mib.is_zero() =>
+                {
+                    let bytes_before = data_bytes(&disk);
+                    let report = file_worker.perform(work).expect("unexpected disk error");
+                    let removed_mib = ((bytes_before - data_bytes(&disk)) >> 20) as u32;
+                    *delayed_report = Some((now + removal_time_per_mib * removed_mib, report));
+                    continue;
                 }
                 work => file_worker.perform(work).expect("unexpected disk error"),
             };
@@ -564,6 +583,16 @@ impl Cluster {
     pub(super) fn applied_index(&self, node_id: u16) -> Index {
         self.nodes[&node_id].driver.state().applied().index
     }
+}
+
+/// The size of a node's log and snapshots.
+pub(super) fn data_bytes(disk: &MemoryDisk) -> u64 {
+    let directory_bytes = |directory: &Path| {
+        let length = |name| disk.open(&directory.join(name), AccessMode::Read)?.length();
+        disk.list(directory)?.into_iter().map(length).sum::<io::Result<u64>>()
+    };
+    let sizes = ["/data/log", "/data/snapshots"].map(|path| directory_bytes(Path::new(path)));
+    sizes.into_iter().sum::<io::Result<u64>>().expect("the directory can be read")
 }
 
 /// The file thread's report on a chunk for which the disk has no space.

@@ -1,13 +1,15 @@
 //! Tests the size limits of the log, and volumes (the file systems of data directories) that are
 //! nearly too small for the data.
 
+use std::time::Duration;
+
 use raft_model::events::LogEvent::{VolumeFull, VolumeHasRoom};
-use raft_model::{LogTime, NodeId};
+use raft_model::{LogTime, NodeId, SplitMix64};
 use raft_server::driver::{NodeEvent, SnapshotPolicy};
 use raft_state::kv::{Command, Operation, SessionId};
 use raft_wire::{ReplyBody, RequestBody, StorageKind};
 
-use super::cluster::{Cluster, ClusterSpec, MANUAL_SNAPSHOTS};
+use super::cluster::{Cluster, ClusterSpec, MANUAL_SNAPSHOTS, data_bytes};
 use super::log_replay::current_term;
 use super::permissions::command;
 use super::snapshots::request_snapshot;
@@ -216,4 +218,51 @@ fn intervals_stretch_under_load_where_there_is_space_and_return_it_afterwards() 
     let last = cluster.applied_index(leader);
     cluster.run_ms(11_000);
     assert_eq!(cluster.applied_index(leader), last, "no further snapshot is due");
+}
+
+/// Overwrites keys at full speed, on a volume and with a speed of removals that `seed` draws.
+fn overwrite_with_slow_removals(seed: u64) {
+    let mut rng = SplitMix64::new(seed);
+    let mut between = |low: u64, high: u64| low + rng.next_u64() % (high - low + 1);
+    let snapshot_policy = SnapshotPolicy {
+        min_log_bytes: between(2, 30) * MIB,
+        log_ratio: between(0, 2),
+        stretches_intervals: true,
+        ..MANUAL_SNAPSHOTS
+    };
+    let spec = ClusterSpec { seed, snapshot_policy, ..on_disk_spec([1, 3][seed as usize % 2]) };
+    let (mut cluster, _) = Cluster::start_and_elect(spec);
+    let (keys, usable_bytes) = (between(10, 100), between(40, 64) * MIB);
+    cluster.usable_bytes.extend((1..=spec.node_count).map(|node| (node, usable_bytes)));
+    cluster.run_ms(1001);
+    cluster.removal_time_per_mib = Duration::from_millis(between(10, 300));
+
+    let value = "v".repeat(VALUE_BYTES);
+    let (mut in_flight, mut written) = (Vec::new(), 0);
+    for key in (0..keys).cycle().take(200_000) {
+        in_flight.retain(|put| {
+            let outcome = cluster.outcome(*put);
+            written += u64::from(outcome.as_deref() == Some("done"));
+            outcome.is_none()
+        });
+        if written * VALUE_BYTES as u64 >= 3 * usable_bytes {
+            return cluster.converge();
+        }
+        if let Some(leader) = cluster.leader().filter(|_| in_flight.len() < 16) {
+            in_flight.push(cluster.send_put(leader, &format!("k{key}"), &value));
+        }
+        cluster.step();
+        for (node, disk) in &cluster.disks {
+            // The usable space excludes four segments.
+            let (bytes, limit) = (data_bytes(disk), usable_bytes + 4 * spec.segment_bytes);
+            assert!(bytes <= limit, "seed {seed}: node {node} uses {bytes} of {limit} bytes");
+        }
+    }
+    panic!("seed {seed}: writes have stopped after {written}");
+}
+
+#[test]
+fn log_leaves_the_space_for_snapshots_however_slowly_files_are_removed() {
+    let seeds = std::env::var("VOLUME_SEEDS").map_or(4, |count| count.parse().unwrap());
+    (0..seeds).for_each(overwrite_with_slow_removals);
 }

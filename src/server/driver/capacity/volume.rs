@@ -23,6 +23,9 @@ use crate::driver::replica::Replica;
 use crate::driver::service::WriteHeadroom;
 use crate::driver::snapshots::{LogBudget, SNAPSHOTS_ON_DISK, SnapshotManager};
 
+/// Releases up to 0.12 can't read a reused segment, and a node can be downgraded below this level.
+const SEGMENT_REUSE_FEATURE_LEVEL: u32 = 13;
+
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The limit for an in-memory log that can't be compacted, unless `MaxMemory` is set.
@@ -122,6 +125,11 @@ impl CapacityTracker {
         let budget =
             LogBudget::new(space.usable_bytes, snapshot_bytes, configured.max_unpersisted_bytes);
         snapshots.set_log_budget(budget);
+        // The log will take this space anyway before it is compacted again.
+        if replica.common_state().feature_level() >= SEGMENT_REUSE_FEATURE_LEVEL {
+            let log_time = consensus.raft().log_time();
+            log.files().set_reuse_bytes(snapshots.schedule().expected_growth_bytes(log_time));
+        }
         let can_keep_entries = log.disk_bytes() <= budget.interval_bytes;
         consensus.set_log_limits(LogLimits {
             max_unpersisted_bytes: budget.unpersisted_bytes,
@@ -156,17 +164,24 @@ impl CapacityTracker {
         consensus.transfer_leadership(RoleChangeReason::VolumeFull);
     }
 
-    /// Whether new entries wait for the snapshot that is being written.
+    /// Whether new entries wait for a snapshot, or for the removal of files.
     pub(crate) fn write_pacing(
         &self,
         consensus: &RaftHandle,
         log: &Log,
         snapshots: &SnapshotManager,
     ) -> WritePacing {
-        match snapshots.log_delayed_until(consensus) {
-            None => WritePacing::Off,
-            Some(_) if self.log_fills_volume(log, snapshots) => WritePacing::Block,
-            Some(_) => WritePacing::Delay,
+        // Waiting helps only while space is being freed without further entries.
+        let is_freeing_space = snapshots.is_writing() || log.is_freeing_space();
+        if is_freeing_space
+            && (snapshots.schedule().is_interval_at_limit()
+                || self.log_fills_volume(log, snapshots))
+        {
+            WritePacing::Block
+        } else if snapshots.log_delayed_until(consensus).is_some() {
+            WritePacing::Delay
+        } else {
+            WritePacing::Off
         }
     }
 

@@ -1,4 +1,4 @@
-//! The work queue of the file thread, which preallocates *spare* log segments, reads old entries,
+//! The work queue of the file thread, which prepares *spare* log segments, reads old entries,
 //! and handles snapshot files. The thread runs one task at a time, in priority order. A separate
 //! log thread appends to the log.
 //!
@@ -16,9 +16,7 @@ use raft_model::{Index, MAX_CHUNK_BYTES, SnapshotId, Time};
 use raft_storage::{FileWork, SnapshotHeader, SnapshotSink, SnapshotSource};
 
 use super::read_queue::{DiskRead, ReadQueue, ReadSource};
-
-/// How much of a snapshot is written or loaded in one step.
-pub(crate) const SNAPSHOT_STEP_BYTES: u64 = 1 << 20;
+use super::step_size::{MAX_STEP_BYTES, StepSize};
 
 /// While clients are writing, the file thread pauses after each step of a snapshot or a compaction
 /// for `THROTTLE_FACTOR * step duration`. This leaves most of the disk bandwidth to the log.
@@ -79,11 +77,12 @@ pub(crate) enum SnapshotOperation {
 #[derive(Debug, Default)]
 pub(crate) struct FileQueue {
     pub(super) reads: ReadQueue,
-    spares_needed: usize,
-    /// Whether a spare segment is partially created.
-    is_creating_spare: bool,
-    /// When the next step of creating a spare segment may start.
+    needs_spares: bool,
+    /// When the next step of preparing spare segments may start.
     next_spare_at: Time,
+    spare_step: StepSize,
+    /// How many bytes of compacted segments are kept for reuse.
+    reuse_bytes: u64,
     /// The queued operations on the snapshot that is being received, in order.
     receive_steps: VecDeque<FileWork>,
     /// The next step of loading a snapshot.
@@ -104,6 +103,7 @@ pub(crate) struct FileQueue {
     /// The next step of writing a snapshot.
     write_step: Option<FileWork>,
     next_write_at: Time,
+    write_step_size: StepSize,
     /// The operation that is waiting for the snapshot thread, if any.
     blocked_operation: Option<SnapshotOperation>,
     /// The class that was served last.
@@ -118,10 +118,11 @@ pub(crate) struct FileQueue {
 /// The kind of task that the file thread is running.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum FileTask {
-    CreateSpare,
+    PrepareSpares,
     /// A read, with its id.
     Read(u64, DiskRead),
     Compact(CompactionRequest),
+    DropSnapshots,
     /// Drops a large value.
     Free,
     Other,
@@ -155,9 +156,12 @@ impl FileQueue {
         self.needs_outline = true;
     }
 
-    /// Sets how many spare segments are missing.
-    pub(super) fn set_spares_needed(&mut self, count: usize) {
-        self.spares_needed = count;
+    pub(super) const fn set_needs_spares(&mut self, needs_spares: bool) {
+        self.needs_spares = needs_spares;
+    }
+
+    pub(crate) const fn set_reuse_bytes(&mut self, bytes: u64) {
+        self.reuse_bytes = bytes;
     }
 
     /// Stores a chunk of the snapshot that is being received.
@@ -188,6 +192,12 @@ impl FileQueue {
     ) {
         self.write_step = Some(FileWork::StartSnapshot { header, source });
         self.next_write_at = now;
+        self.write_step_size = StepSize::default();
+    }
+
+    /// The size of the current or next step of writing a snapshot.
+    pub(crate) const fn write_step_bytes(&self) -> u64 {
+        self.write_step_size.bytes()
     }
 
     /// Deletes all snapshots except `snapshots`.
@@ -222,9 +232,18 @@ impl FileQueue {
 
     /// Whether memory or segments are about to be freed.
     pub(crate) fn has_pending_cleanup(&self) -> bool {
-        let is_compacting =
-            self.compaction.is_some() || matches!(self.current_task, Some(FileTask::Compact(_)));
-        is_compacting || !self.garbage.is_empty()
+        self.is_compacting() || !self.garbage.is_empty()
+    }
+
+    fn is_compacting(&self) -> bool {
+        self.compaction.is_some() || matches!(self.current_task, Some(FileTask::Compact(_)))
+    }
+
+    /// Whether segments or snapshots are about to be removed.
+    pub(super) fn is_freeing_space(&self) -> bool {
+        self.is_compacting()
+            || self.snapshots_to_keep.is_some()
+            || self.current_task == Some(FileTask::DropSnapshots)
     }
 
     /// How long the file thread has been busy with the disk.
@@ -251,7 +270,7 @@ impl FileQueue {
     /// nothing, because the log thread creates a segment itself if it needs one.
     pub(super) fn is_blocking_progress(&self) -> bool {
         let is_task_awaited =
-            matches!(self.current_task, Some(task) if task != FileTask::CreateSpare);
+            matches!(self.current_task, Some(task) if task != FileTask::PrepareSpares);
         is_task_awaited || self.reads.is_blocking_cluster()
     }
 
@@ -268,7 +287,7 @@ impl FileQueue {
 
     /// When [`FileQueue::next_work`] may return something without further input.
     pub(super) fn deadline(&self) -> Option<Time> {
-        let spare_at = self.is_creating_spare.then_some(self.next_spare_at);
+        let spare_at = self.needs_spares.then_some(self.next_spare_at);
         let write_at = self.can_write_snapshot().then_some(self.next_write_at);
         let times = [spare_at, write_at, self.compaction_resumes_at];
         times.into_iter().flatten().min().filter(|_| self.current_task.is_none())
@@ -279,11 +298,15 @@ impl FileQueue {
     }
 
     fn pop_highest_priority(&mut self, now: Time) -> Option<(FileTask, FileWork)> {
-        if self.spares_needed > 0 && self.next_spare_at <= now {
-            return Some((FileTask::CreateSpare, FileWork::CreateSpare));
+        if self.needs_spares && self.next_spare_at <= now {
+            let budget = self.spare_step.bytes();
+            return Some((FileTask::PrepareSpares, FileWork::PrepareSpares { budget }));
         }
+        // A snapshot may need the space that is about to be freed.
+        let is_starting = matches!(self.write_step, Some(FileWork::StartSnapshot { .. }));
         if self.next_write_at + MAX_SNAPSHOT_STEP_DELAY <= now
             && self.can_write_snapshot()
+            && !(is_starting && self.is_freeing_space())
             && let Some(step) = self.write_step.take()
         {
             return Some((FileTask::Other, step));
@@ -358,12 +381,13 @@ impl FileQueue {
         if let Some(compaction) = self.compaction.take_if(|_| self.compaction_resumes_at.is_none())
         {
             let CompactionRequest { through, retain_after, max_bytes } = compaction;
-            let work = FileWork::Compact { through, retain_after, max_bytes };
+            let reuse_bytes = self.reuse_bytes;
+            let work = FileWork::Compact { through, retain_after, max_bytes, reuse_bytes };
             return Some((FileTask::Compact(compaction), work));
         }
         // Entries are removed before the snapshots that cover them.
         if let Some(keep) = self.snapshots_to_keep.take_if(|_| self.compaction.is_none()) {
-            return Some((FileTask::Other, FileWork::DropSnapshots { keep }));
+            return Some((FileTask::DropSnapshots, FileWork::DropSnapshots { keep }));
         }
         if let Some(value) = self.garbage.pop_front() {
             return Some((FileTask::Free, FileWork::Free(value)));
@@ -386,22 +410,22 @@ impl FileQueue {
             && self.compaction.is_none()
     }
 
-    /// Finishes one step of creating a spare segment, and delays the next so that the log gets most
-    /// of the disk bandwidth.
-    pub(super) fn continue_spare(&mut self, now: Time) {
+    /// Finishes one step of preparing spare segments. While the log is active, `log_sync` is its
+    /// sync time, and it gets most of the disk's time.
+    pub(super) fn continue_spares(&mut self, now: Time, log_sync: Option<Duration>) {
         self.take_task();
-        self.next_spare_at = now + now.since(self.task_started_at) * THROTTLE_FACTOR;
-        self.is_creating_spare = true;
+        let elapsed = now.since(self.task_started_at);
+        self.spare_step.adapt(elapsed, log_sync);
+        self.next_spare_at = now + elapsed * THROTTLE_FACTOR;
     }
 
-    /// Finishes the creation of a spare segment. If there was no space for it, the next attempt is
-    /// delayed.
-    pub(super) fn finish_spare(&mut self, now: Time, was_created: bool) {
+    /// Finishes the last step of preparing spare segments. If there was no space for one, the next
+    /// attempt is delayed.
+    pub(super) fn finish_spares(&mut self, now: Time, had_space: bool) {
         self.take_task();
-        self.is_creating_spare = false;
-        if was_created {
-            self.spares_needed = self.spares_needed.saturating_sub(1);
-        } else {
+        self.needs_spares = false;
+        self.spare_step = StepSize::default();
+        if !had_space {
             self.next_spare_at = now + SPARE_RETRY_DELAY;
         }
     }
@@ -416,19 +440,20 @@ impl FileQueue {
         }
     }
 
-    /// Finishes one snapshot write step and queues the next. `is_throttled` is set while clients
-    /// are writing, so that the log gets most of the disk bandwidth.
-    pub(crate) fn continue_writing(&mut self, now: Time, is_throttled: bool) {
+    /// Finishes one snapshot write step and queues the next. If the log should get most of the
+    /// disk's time, `log_sync` is its sync time.
+    pub(crate) fn continue_writing(&mut self, now: Time, log_sync: Option<Duration>) {
         self.take_task();
         let elapsed = now.since(self.task_started_at);
-        self.next_write_at = if is_throttled { now + elapsed * THROTTLE_FACTOR } else { now };
-        self.write_step = Some(FileWork::ContinueSnapshot { budget: SNAPSHOT_STEP_BYTES });
+        self.next_write_at = if log_sync.is_some() { now + elapsed * THROTTLE_FACTOR } else { now };
+        self.write_step_size.adapt(elapsed, log_sync);
+        self.write_step = Some(FileWork::ContinueSnapshot { budget: self.write_step_bytes() });
     }
 
     /// Finishes one snapshot load step and queues the next.
     pub(crate) fn continue_loading(&mut self) {
         self.take_task();
-        self.load_step = Some(FileWork::ContinueLoad { budget: SNAPSHOT_STEP_BYTES });
+        self.load_step = Some(FileWork::ContinueLoad { budget: MAX_STEP_BYTES });
     }
 
     /// Finishes one compaction step, and queues another if there are more segments to remove.

@@ -226,6 +226,12 @@ impl LogQueue {
         self.in_flight.is_some() || self.idle_mark_at.is_some()
     }
 
+    /// While the log is active, how long a write takes if nothing else uses the disk.
+    pub(crate) fn undisturbed_sync(&self) -> Option<Duration> {
+        let samples = self.sync_samples.iter().map(|(_, elapsed)| *elapsed);
+        self.is_active().then(|| samples.min().unwrap_or_default())
+    }
+
     /// How long the in-flight work has been running.
     pub(super) fn busy_for(&self, now: Time) -> Option<Duration> {
         self.in_flight.as_ref().map(|(_, started_at)| now.since(*started_at))
@@ -416,7 +422,7 @@ mod tests {
         assert_eq!((seq, hard_state.unwrap().term), (WriteSeq(1), Term(2)));
         now = now + DISK_FULL_RETRY_DELAY;
         let outcome = LogOutcome::Written { seq, bytes: 1, rotation: SegmentRotation::None };
-        let report = LogReport { outcome, overhead_bytes: 0, unused_bytes: 0, spares_needed: 0 };
+        let report = LogReport { outcome, overhead_bytes: 0, unused_bytes: 0, needs_spares: false };
         assert_eq!(queue.finish_work(now, report, Duration::ZERO), LogCompletion::Written(seq));
         assert!(queue.next_work(now).is_some(), "the entries are next");
         assert_eq!(queue.on_disk_full(now), Some(WriteSeq(2)), "the vote is durable");
@@ -468,7 +474,7 @@ mod tests {
             queue.push(entry_write(expected_seq + 3));
             let outcome = LogOutcome::Written { seq, bytes: 1, rotation: SegmentRotation::None };
             let report =
-                LogReport { outcome, overhead_bytes: 0, unused_bytes: 0, spares_needed: 0 };
+                LogReport { outcome, overhead_bytes: 0, unused_bytes: 0, needs_spares: false };
             queue.finish_work(later, report, Duration::ZERO);
         }
         assert!(queue.next_work(later).is_none());
@@ -527,7 +533,7 @@ mod tests {
             let outcome =
                 LogOutcome::Written { seq: last_seq, bytes: 1, rotation: SegmentRotation::None };
             let report =
-                LogReport { outcome, overhead_bytes: 0, unused_bytes: 0, spares_needed: 0 };
+                LogReport { outcome, overhead_bytes: 0, unused_bytes: 0, needs_spares: false };
             queue.finish_work(now, report, Duration::ZERO);
             match queue.next_work(now) {
                 Some(LogWork::Write { seq, .. }) => last_seq = seq,

@@ -18,6 +18,7 @@ mod proposals;
 mod read_queue;
 mod replication;
 mod reports;
+mod step_size;
 mod wall_clock;
 
 use std::mem;
@@ -30,7 +31,7 @@ use raft_storage::{MetadataUpdate, ShutdownRecord};
 pub use self::archive::ArchiveMonitor;
 pub(crate) use self::entry_cache::EntryCache;
 use self::file_queue::CompactionRequest;
-pub(crate) use self::file_queue::{FileQueue, SNAPSHOT_STEP_BYTES, SnapshotOperation};
+pub(crate) use self::file_queue::{FileQueue, SnapshotOperation};
 use self::group_commit::LogWrite;
 use self::lineage_queue::LineageQueue;
 use self::log_queue::LogQueue;
@@ -42,6 +43,7 @@ pub(crate) use self::read_queue::{DiskRead, ReadRequester, ReadSource};
 pub(crate) use self::replication::ReplicateRequest;
 use self::replication::ReplicationBuffers;
 pub(crate) use self::reports::FileResult;
+pub(crate) use self::step_size::MAX_STEP_BYTES;
 use self::wall_clock::ClockOffsetTracker;
 use super::consensus::{DriverOutput, NodeMetadata, Outbox, RaftHandle, earliest};
 
@@ -178,6 +180,11 @@ impl Log {
     /// The file thread's queue, which other driver components also use.
     pub(crate) const fn files(&mut self) -> &mut FileQueue {
         &mut self.files
+    }
+
+    /// Whether segments or snapshots are about to be removed.
+    pub(crate) fn is_freeing_space(&self) -> bool {
+        self.files.is_freeing_space()
     }
 
     /// Removes the segments up to `through`. Segments after `retain_after` are kept for lagging

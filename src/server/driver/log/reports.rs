@@ -42,7 +42,7 @@ impl Log {
         elapsed: Duration,
         needs_outlines: bool,
     ) {
-        self.files.set_spares_needed(report.spares_needed);
+        self.files.set_needs_spares(report.needs_spares);
         self.metrics.disk_bytes += report.overhead_bytes;
         if let LogOutcome::Written { bytes, rotation, .. } = report.outcome {
             self.metrics.disk_bytes += bytes;
@@ -84,10 +84,12 @@ impl Log {
     ) -> Option<FileResult> {
         self.monitor.on_file_work_finished();
         match report {
-            FileReport::SpareReady => self.files.finish_spare(consensus.now(), true),
-            FileReport::SparePending => self.files.continue_spare(consensus.now()),
+            FileReport::SparesReady => self.files.finish_spares(consensus.now(), true),
+            FileReport::SparesPending => {
+                self.files.continue_spares(consensus.now(), self.writes.undisturbed_sync())
+            }
             FileReport::NoSpaceForSpare(error) => {
-                self.files.finish_spare(consensus.now(), false);
+                self.files.finish_spares(consensus.now(), false);
                 consensus.emit_event(NodeEvent::NoSpaceForSpare(error.to_string()));
             }
             FileReport::OutlineWritten { has_more: true } => {

@@ -2,9 +2,8 @@
 //! the state machine from one.
 //!
 //! Either may take arbitrarily long, so neither runs on the file thread, which writes and reads the
-//! snapshot file. The payload passes between the two threads through a channel, in *steps* of about
-//! `SNAPSHOT_STEP_BYTES`. The threads [alternate](super::thread), so the channel holds at most one
-//! step.
+//! snapshot file. The payload passes between the two threads through a channel, in *steps*. The
+//! threads [alternate](super::thread), so the channel holds at most one step.
 
 use std::sync::mpsc::{Receiver, Sender, channel};
 
@@ -14,7 +13,6 @@ use raft_state::machine::snapshot::SnapshotImage;
 use raft_storage::{PayloadError, SnapshotHeader, SnapshotSink, SnapshotSource};
 
 use crate::driver::consensus::Job;
-use crate::driver::log::SNAPSHOT_STEP_BYTES;
 use crate::driver::service::{MachineType, SnapshotLoader};
 
 #[derive(Debug)]
@@ -73,10 +71,10 @@ impl SnapshotDump {
         (dump, Box::new(DumpSource { step_rx, outcome: None }))
     }
 
-    pub(super) fn into_step_job(mut self) -> Job {
+    pub(super) fn into_step_job(mut self, bytes: u64) -> Job {
         new_job(move || {
             let mut payload = BytesMut::new();
-            let has_more = self.image.next_chunk(&mut payload, SNAPSHOT_STEP_BYTES as usize);
+            let has_more = self.image.next_chunk(&mut payload, bytes as usize);
             let outcome = (!has_more).then(|| DumpOutcome {
                 is_intact: self.image.is_intact(),
                 error: self.image.failure.take(),

@@ -115,11 +115,11 @@ impl SnapshotManager {
         log: &mut Log,
         report: FileReport,
     ) -> Option<MachineState> {
-        let is_log_active = log.writes().is_active();
+        let log_sync = log.writes().undisturbed_sync();
         let files = log.files();
         match report {
             FileReport::SnapshotPending { drained_source, .. } => {
-                self.continue_writing(consensus.outbox(), files, drained_source, is_log_active)
+                self.continue_writing(consensus.outbox(), files, drained_source, log_sync)
             }
             FileReport::SnapshotSaved { snapshot } => {
                 self.on_saved(consensus, clients, files, snapshot)

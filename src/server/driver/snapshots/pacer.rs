@@ -2,7 +2,7 @@
 //!
 //! The log can't be compacted until the snapshot is complete, so its growth is limited to a budget
 //! in the meantime. The log receives part of that budget as initial credit, and earns the rest with
-//! each snapshot *step*, which writes or reads back `SNAPSHOT_STEP_BYTES` of the file:
+//! each snapshot *step*, which writes or reads back a part of the file:
 //!
 //! | The log has used | The snapshot | The log |
 //! |---|---|---|
@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use raft_model::Time;
 
-use crate::driver::log::SNAPSHOT_STEP_BYTES;
+use crate::driver::log::MAX_STEP_BYTES;
 
 /// The log's initial credit is `budget / INITIAL_CREDIT_DIVISOR`.
 const INITIAL_CREDIT_DIVISOR: u64 = 4;
@@ -50,7 +50,8 @@ pub(super) struct SnapshotPacer {
     last_step_at: Option<Time>,
 }
 
-/// A byte balance that snapshot steps earn and writes spend.
+/// A byte balance that snapshot steps earn and writes spend. A short step earns a part of
+/// `bytes_per_step`.
 #[derive(Clone, Copy, Debug)]
 struct ByteCredit {
     bytes_per_step: u64,
@@ -67,8 +68,9 @@ enum CopyLimit {
 }
 
 impl ByteCredit {
-    const fn earn(&mut self) {
-        self.earned_bytes = self.earned_bytes.saturating_add(self.bytes_per_step);
+    const fn earn(&mut self, step_bytes: u64) {
+        let bytes = self.bytes_per_step.saturating_mul(step_bytes) / MAX_STEP_BYTES;
+        self.earned_bytes = self.earned_bytes.saturating_add(bytes);
     }
 }
 
@@ -76,7 +78,7 @@ impl SnapshotPacer {
     /// Creates a pacer for a snapshot of about `snapshot_bytes`. If the snapshot is larger, the log
     /// keeps earning credit.
     pub(super) fn new(log_growth_budget: u64, snapshot_bytes: u64) -> SnapshotPacer {
-        let write_steps = snapshot_bytes.div_ceil(SNAPSHOT_STEP_BYTES).max(1);
+        let write_steps = snapshot_bytes.div_ceil(MAX_STEP_BYTES).max(1);
         let earned_bytes = log_growth_budget / INITIAL_CREDIT_DIVISOR;
         // The file is written, and then read back.
         let bytes_per_step = (log_growth_budget - earned_bytes) / (2 * write_steps);
@@ -95,7 +97,7 @@ impl SnapshotPacer {
         if let CopyLimit::Unlimited = self.copy_limit {
             let share = free_bytes / self.write_steps;
             let bytes_per_step =
-                share.clamp(SNAPSHOT_STEP_BYTES / MIN_COPY_CREDIT_DIVISOR, SNAPSHOT_STEP_BYTES);
+                share.clamp(MAX_STEP_BYTES / MIN_COPY_CREDIT_DIVISOR, MAX_STEP_BYTES);
             let earned_bytes = COPY_BURST_STEPS * bytes_per_step;
             self.copy_limit =
                 CopyLimit::Limited(ByteCredit { bytes_per_step, earned_bytes, used_bytes: 0 });
@@ -112,10 +114,10 @@ impl SnapshotPacer {
         self.copy_limit = CopyLimit::StateReleased;
     }
 
-    pub(super) const fn on_step(&mut self, now: Time) {
-        self.log_credit.earn();
+    pub(super) const fn on_step(&mut self, now: Time, step_bytes: u64) {
+        self.log_credit.earn(step_bytes);
         if let CopyLimit::Limited(credit) = &mut self.copy_limit {
-            credit.earn();
+            credit.earn(step_bytes);
         }
         self.last_step_at = Some(now);
     }
@@ -159,10 +161,10 @@ mod tests {
 
     #[test]
     fn busy_log_earns_its_budget_over_whole_snapshot() {
-        let mut pacer = SnapshotPacer::new(8000, 10 * SNAPSHOT_STEP_BYTES);
+        let mut pacer = SnapshotPacer::new(8000, 10 * MAX_STEP_BYTES);
         let mut bytes_per_step = Vec::new();
         for _ in 0..20 {
-            pacer.on_step(NOW);
+            pacer.on_step(NOW, MAX_STEP_BYTES);
             let mut bytes = 0;
             while pacer.log_delayed_until(NOW).is_none() {
                 pacer.record_log_growth(100);
@@ -178,22 +180,27 @@ mod tests {
     }
 
     #[test]
+    fn short_steps_earn_no_more_than_the_bytes_they_write() {
+        let mut pacer = SnapshotPacer::new(80_000, 10 * MAX_STEP_BYTES);
+        (0..8).for_each(|_| pacer.on_step(NOW, MAX_STEP_BYTES / 8));
+        assert_eq!(pacer.log_credit.earned_bytes, 20_000 + 3000);
+    }
+
+    #[test]
     fn steps_earn_copy_credit_until_state_is_released() {
-        for (free_steps, credit_per_step) in [
-            (900, SNAPSHOT_STEP_BYTES),
-            (50, SNAPSHOT_STEP_BYTES / 2),
-            (0, SNAPSHOT_STEP_BYTES / 4),
-        ] {
-            let mut pacer = SnapshotPacer::new(8000, 100 * SNAPSHOT_STEP_BYTES);
-            pacer.on_step(NOW);
+        for (free_steps, credit_per_step) in
+            [(900, MAX_STEP_BYTES), (50, MAX_STEP_BYTES / 2), (0, MAX_STEP_BYTES / 4)]
+        {
+            let mut pacer = SnapshotPacer::new(8000, 100 * MAX_STEP_BYTES);
+            pacer.on_step(NOW, MAX_STEP_BYTES);
             pacer.record_copies(1 << 30);
             assert!(pacer.can_pause_snapshot(), "copies aren't limited yet");
 
-            pacer.limit_copies(free_steps * SNAPSHOT_STEP_BYTES);
+            pacer.limit_copies(free_steps * MAX_STEP_BYTES);
             pacer.record_copies((COPY_BURST_STEPS + 2) * credit_per_step);
-            pacer.on_step(NOW);
+            pacer.on_step(NOW, MAX_STEP_BYTES);
             assert!(pacer.log_delayed_until(NOW).is_some());
-            pacer.on_step(NOW);
+            pacer.on_step(NOW, MAX_STEP_BYTES);
             assert!(pacer.log_delayed_until(NOW).is_none() && !pacer.can_pause_snapshot());
 
             pacer.on_state_released();
@@ -205,11 +212,11 @@ mod tests {
 
     #[test]
     fn copy_debt_is_capped_and_cleared_when_limit_is_lifted() {
-        let mut pacer = SnapshotPacer::new(8000, 100 * SNAPSHOT_STEP_BYTES);
+        let mut pacer = SnapshotPacer::new(8000, 100 * MAX_STEP_BYTES);
         pacer.limit_copies(0);
         pacer.record_copies(1 << 30);
         for _ in 0..COPY_BURST_STEPS {
-            pacer.on_step(NOW);
+            pacer.on_step(NOW, MAX_STEP_BYTES);
         }
         assert_eq!(pacer.log_delayed_until(NOW), None);
         pacer.record_copies(1 << 30);
@@ -220,16 +227,16 @@ mod tests {
 
     #[test]
     fn log_does_not_wait_for_unstarted_or_stalled_snapshot() {
-        let mut pacer = SnapshotPacer::new(8000, 10 * SNAPSHOT_STEP_BYTES);
+        let mut pacer = SnapshotPacer::new(8000, 10 * MAX_STEP_BYTES);
         pacer.record_log_growth(9000);
-        pacer.on_step(NOW);
+        pacer.on_step(NOW, MAX_STEP_BYTES);
         assert!(pacer.can_pause_snapshot());
         pacer.record_log_growth(2400);
         let later = NOW + MAX_STEP_WAIT;
         assert_eq!(pacer.log_delayed_until(NOW), Some(later));
         assert_eq!(pacer.log_delayed_until(later), None);
         pacer.record_log_growth(9000);
-        pacer.on_step(later);
+        pacer.on_step(later, MAX_STEP_BYTES);
         assert_eq!(pacer.log_delayed_until(later), Some(later + MAX_STEP_WAIT), "the debt remains");
     }
 }

@@ -235,6 +235,18 @@ impl SnapshotSchedule {
             || self.apply_steps / 2 >= self.interval_steps()
     }
 
+    /// How much the log is expected to grow from one compaction to the next.
+    pub(crate) fn expected_growth_bytes(&self, log_time: LogTime) -> u64 {
+        let is_stretched = self.load.is_under_load(log_time);
+        let interval = if is_stretched { self.max_interval_bytes() } else { self.interval_bytes() };
+        self.budget.map_or(0, |budget| interval.saturating_add(budget.unpersisted_bytes))
+    }
+
+    /// Whether the current interval has used up its share of the volume.
+    pub(crate) fn is_interval_at_limit(&self) -> bool {
+        self.appended_bytes + self.unused_bytes >= self.volume_interval_bytes()
+    }
+
     /// The size of the data in memory and in a custom state machine's files.
     pub(crate) const fn data_bytes(&self) -> u64 {
         self.data_sizes.current

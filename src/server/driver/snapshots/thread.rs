@@ -70,7 +70,8 @@ impl SnapshotManager {
 
     pub(super) fn continue_dump(&mut self, outbox: &mut Outbox, files: &mut FileQueue) {
         if let Some(dump) = self.thread.dump.take() {
-            self.submit_job(outbox, files, dump.into_step_job(), SnapshotOperation::Writing);
+            let job = dump.into_step_job(files.write_step_bytes());
+            self.submit_job(outbox, files, job, SnapshotOperation::Writing);
         }
     }
 

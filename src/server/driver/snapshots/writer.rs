@@ -4,6 +4,8 @@
 //! The file thread writes the snapshot in *steps*. Client writes meanwhile copy the pages that they
 //! share with the image, and a *pacer* balances them against the snapshot's progress.
 
+use std::time::Duration;
+
 use raft_consensus::Input;
 use raft_model::{LogId, SnapshotId, Time};
 use raft_state::machine::snapshot::SnapshotImage;
@@ -108,13 +110,13 @@ impl SnapshotManager {
         outbox: &mut Outbox,
         files: &mut FileQueue,
         drained_source: Option<Box<dyn SnapshotSource>>,
-        is_log_active: bool,
+        log_sync: Option<Duration>,
     ) {
         // While clients are writing, the log thread gets most of the disk bandwidth, unless the log
         // is growing too fast or an in-place load is waiting for this snapshot to finish.
-        let mut is_throttled = is_log_active && self.in_place_load.is_none();
+        let mut is_throttled = self.in_place_load.is_none();
         if let Some(pacer) = &mut self.schedule.pacer {
-            pacer.on_step(outbox.now());
+            pacer.on_step(outbox.now(), files.write_step_bytes());
             if drained_source.is_some() {
                 pacer.on_state_released();
             }
@@ -123,7 +125,7 @@ impl SnapshotManager {
         if let Some(drained_source) = drained_source {
             outbox.defer_drop(Box::new(drained_source));
         }
-        files.continue_writing(outbox.now(), is_throttled);
+        files.continue_writing(outbox.now(), log_sync.filter(|_| is_throttled));
         // For a custom state machine, the snapshot thread produces the data for the next step.
         self.continue_dump(outbox, files);
     }
@@ -177,6 +179,11 @@ impl SnapshotManager {
     /// The time until which log writes wait for the next snapshot step, if they are being delayed.
     pub(crate) fn log_delayed_until(&self, consensus: &RaftHandle) -> Option<Time> {
         self.schedule.pacer?.log_delayed_until(consensus.now())
+    }
+
+    /// Whether a snapshot is in progress that no longer depends on the log.
+    pub(crate) const fn is_writing(&self) -> bool {
+        self.schedule.is_in_progress() && self.pending.is_none()
     }
 
     /// An estimate of the bytes that writes have copied during the snapshot in progress, if there

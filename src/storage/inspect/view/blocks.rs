@@ -189,7 +189,11 @@ impl<D: Disk> BlockReader<'_, D> {
             return Ok(false);
         }
         let end = self.summary_mut().end;
-        let bytes = self.window.get(self.header.align_up(end), BLOCK_HEADER_BYTES)?;
+        let offset = self.header.align_up(end);
+        if self.header.is_reused {
+            return Ok(self.block_header_at(offset)?.is_none());
+        }
+        let bytes = self.window.get(offset, BLOCK_HEADER_BYTES)?;
         Ok(bytes.iter().all(|byte| *byte == 0))
     }
 

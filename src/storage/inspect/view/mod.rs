@@ -27,8 +27,8 @@ use crate::log::segment::SegmentHeader;
 use crate::metadata::hard_state::HardStateRecord;
 use crate::startup::log_recovery::{SURPLUS_NOTE, read_log};
 use crate::{
-    AccessMode, Corruption, DirectoryIdentity, Disk, Inspector, SegmentSummary, StorageError,
-    TornTail, VerifyIssue,
+    AccessMode, Corruption, DirectoryIdentity, Disk, DiskFile, Inspector, SegmentSummary,
+    StorageError, TornTail, VerifyIssue,
 };
 
 /// The maximum number of attempts to read a log while the node keeps removing its files.
@@ -281,9 +281,15 @@ impl<D: Disk> LogView<D> {
         }
     }
 
+    /// Opens a segment, whose contents then stay as they are even if the node compacts it.
     fn open_file(&self, name: &str, access: AccessMode) -> Result<Arc<D::File>, StorageError> {
         let path = self.layout.log.join(name);
-        self.disk.open(&path, access).map(Arc::new).map_err(StorageError::disk("open", &path))
+        let file = self.disk.open(&path, access).map_err(StorageError::disk("open", &path))?;
+        file.prevent_reuse();
+        // A node renames a segment before it looks for readers, so it has yet to do so if the name
+        // still exists.
+        self.disk.open(&path, AccessMode::Read).map_err(StorageError::disk("open", &path))?;
+        Ok(Arc::new(file))
     }
 }
 

@@ -131,6 +131,7 @@ impl<D: Disk> LogView<D> {
             file_bytes,
             alignment: BLOCK_ALIGNMENT,
             reset: false,
+            is_reused: block.digest.is_some(),
         }))
     }
 

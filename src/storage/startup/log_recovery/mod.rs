@@ -229,7 +229,7 @@ impl<'a, D: Disk> LogReader<'a, D> {
             && let Some(outline) = outline::read(self.disk, self.layout, &header)
             && Some(outline.location.last) == expected_last
             && outline.location.header.end() <= window.length()
-            && surplus::has_data_up_to(&file, outline.location.header.end())
+            && self.has_last_entries(&file, &header, &outline)
         {
             self.log.lost_segment = None;
             return Ok(self.add_blocks(segment, header, window.length(), vec![outline]));
@@ -256,7 +256,9 @@ impl<'a, D: Disk> LogReader<'a, D> {
         }
         self.log.lost_segment = segment.to_lost_segment();
         if live_block_count.is_none() {
-            if surplus::is_unfinished_copy(&mut window, &header, &scan)? {
+            if let Some(last) = expected_last
+                && surplus::is_unfinished_copy(&mut window, &header, &scan, last)?
+            {
                 self.log.gap_after = Some(segment.ordinal);
             }
             let last = expected_last.map(|id| id.index);

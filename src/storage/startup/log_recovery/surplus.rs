@@ -4,9 +4,14 @@
 //! They appear when a directory is copied to the same place twice, with a compaction in between.
 //! The second pass neither removes the compacted segments nor completes the last of them.
 
+use std::ops::ControlFlow;
+
+use raft_model::{EntryRef, LogId};
+
 use super::{LogReader, ScannedLog};
 use crate::log::listing::SegmentFile;
-use crate::log::scan::{ReadWindow, SegmentScan, TailState};
+use crate::log::reader::EntryReader;
+use crate::log::scan::{ReadWindow, ScannedBlock, SegmentScan, TailState};
 use crate::log::segment::{BLOCK_ALIGNMENT, SegmentHeader};
 use crate::metadata::hard_state::DurableFloor;
 use crate::{Disk, DiskFile, StorageError, snapshot};
@@ -52,15 +57,41 @@ impl<D: Disk> LogReader<'_, D> {
         }
         Ok(false)
     }
+
+    /// Whether a segment's file has the end that its outline describes. If not, it may be an
+    /// unfinished copy, which the outline of the complete segment must not hide. After a read error
+    /// the caller scans the segment, which reports the error.
+    pub(super) fn has_last_entries(
+        &self,
+        file: &D::File,
+        header: &SegmentHeader,
+        outline: &ScannedBlock,
+    ) -> bool {
+        if !header.is_reused {
+            return has_data_up_to(file, outline.location.header.end());
+        }
+        outline.location.extents.last().is_some_and(|extent| {
+            let visit = &mut |_: &EntryRef<'_>| ControlFlow::Continue(());
+            EntryReader::new().read(self.disk, self.layout, header, extent, visit).is_ok()
+        })
+    }
 }
 
-/// Whether a segment that ends too early looks like a copy that was made while it was growing: only
-/// zeros follow its intact blocks, or the first part of one more block.
+/// Whether a segment that should end with the entry `last` looks like a copy that was made while it
+/// was growing: nothing was written after its intact blocks, or only the first part of one more.
 pub(super) fn is_unfinished_copy(
     window: &mut ReadWindow<'_, impl DiskFile>,
     header: &SegmentHeader,
     scan: &SegmentScan,
+    last: LogId,
 ) -> Result<bool, StorageError> {
+    if header.is_reused {
+        // Old bytes look like damaged ones. But damage leaves some trace of the last block.
+        let has_last_header = scan.affected_entries().is_some_and(|(_, end)| end == last.index);
+        let has_trace = scan.next_header.is_some() || has_last_header;
+        let is_whole = header.check_length(window.length()).is_ok();
+        return Ok(is_whole && !has_trace && !has_entry_id(window, scan.end, last)?);
+    }
     Ok(match scan.tail_state(header, window.length(), DurableFloor::default()) {
         TailState::Clean => true,
         TailState::Torn => {
@@ -72,11 +103,26 @@ pub(super) fn is_unfinished_copy(
     })
 }
 
-/// Whether the last sector before `end` has been written. If not, the segment may be an unfinished
-/// copy, which the outline of the complete segment must not hide.
-pub(super) fn has_data_up_to(file: &impl DiskFile, end: u64) -> bool {
+/// Whether the index and term of an entry's header occur anywhere from `offset` on.
+fn has_entry_id(
+    window: &mut ReadWindow<'_, impl DiskFile>,
+    offset: u64,
+    id: LogId,
+) -> Result<bool, StorageError> {
+    const STEP_BYTES: usize = 1 << 16;
+    let pattern = [id.index.0.to_le_bytes(), id.term.0.to_le_bytes()].concat();
+    for start in (offset..window.length()).step_by(STEP_BYTES) {
+        let bytes = window.get(start, STEP_BYTES + pattern.len())?;
+        if bytes.windows(pattern.len()).any(|candidate| candidate == pattern) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Whether the last sector before `end` has anything but zeros.
+fn has_data_up_to(file: &impl DiskFile, end: u64) -> bool {
     let start = end.saturating_sub(1) / u64::from(BLOCK_ALIGNMENT) * u64::from(BLOCK_ALIGNMENT);
     let mut bytes = vec![0; (end - start) as usize];
-    // The caller then scans the segment, which reports a read error.
     file.read_at(start, &mut bytes).is_ok() && bytes.iter().any(|byte| *byte != 0)
 }

@@ -81,6 +81,10 @@ impl DiskFile for FaultyFile {
         assert!(self.disk.state().files[self.file_index].cached.len() >= length);
         Ok(FaultyRegion { disk: self.disk.clone(), file_index: self.file_index, length })
     }
+
+    fn map_for_reuse(&self, length: usize, _must_map: bool) -> io::Result<Option<FaultyRegion>> {
+        self.map(length).map(Some)
+    }
 }
 
 impl MappedRegion for FaultyRegion {

@@ -281,6 +281,10 @@ impl DiskFile for SimulatedFile {
         let handle = SimulatedFile { disk: self.disk.clone(), ..*self };
         Ok(SimulatedRegion { handle, len })
     }
+
+    fn map_for_reuse(&self, len: usize, _must_map: bool) -> io::Result<Option<SimulatedRegion>> {
+        self.map(len).map(Some)
+    }
 }
 
 impl MappedRegion for SimulatedRegion {

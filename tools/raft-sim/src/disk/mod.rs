@@ -217,6 +217,18 @@ impl SimulatedDisk {
         Ok(())
     }
 
+    /// Replaces bytes of a file on the device, right after a power loss has emptied the cache.
+    pub(crate) fn replace_durably(&self, path: &Path, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let mut state = self.lock_state();
+        let file_id = state.find_file(path)?;
+        let file = &mut state.files[file_id as usize];
+        for (position, byte) in (offset as usize..).zip(bytes) {
+            let page = file.page_mut(position / file::PAGE_SIZE);
+            page.device_mut()[position % file::PAGE_SIZE] = *byte;
+        }
+        Ok(())
+    }
+
     /// Makes the next sync of this file write one page to the location of another page.
     pub(crate) fn misdirect_next_sync(&self, path: &Path) -> io::Result<()> {
         let mut state = self.lock_state();

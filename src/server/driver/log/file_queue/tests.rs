@@ -26,10 +26,10 @@ fn priority_is_spares_then_state_machine_then_peers() {
     let mut files = FileQueue::default();
     files.reads.push(entries_read(ReadRequester::Peer { peer: peer(2), ticket: 7 }, 20));
     files.reads.push(entries_read(ReadRequester::StateMachine, 10));
-    files.set_spares_needed(1);
-    assert!(matches!(files.next_work(Time::ZERO), Some(FileWork::CreateSpare)));
+    files.set_needs_spares(true);
+    assert!(matches!(files.next_work(Time::ZERO), Some(FileWork::PrepareSpares { .. })));
     assert!(files.next_work(Time::ZERO).is_none());
-    files.finish_spare(Time::ZERO, true);
+    files.finish_spares(Time::ZERO, true);
     for expected in [10, 20] {
         let Some(FileWork::ReadEntries { request_id, first, .. }) = files.next_work(Time::ZERO)
         else {
@@ -48,10 +48,10 @@ fn priority_is_spares_then_state_machine_then_peers() {
 #[test]
 fn other_work_runs_between_spare_creation_steps() {
     let mut files = FileQueue::default();
-    files.set_spares_needed(1);
-    assert!(matches!(files.next_work(Time::ZERO), Some(FileWork::CreateSpare)));
+    files.set_needs_spares(true);
+    assert!(matches!(files.next_work(Time::ZERO), Some(FileWork::PrepareSpares { .. })));
     let later = Time::ZERO + Duration::from_millis(5);
-    files.continue_spare(later);
+    files.continue_spares(later, None);
     files.reads.push(entries_read(ReadRequester::StateMachine, 10));
     let Some(FileWork::ReadEntries { request_id, .. }) = files.next_work(later) else {
         panic!("expected the read");
@@ -60,8 +60,8 @@ fn other_work_runs_between_spare_creation_steps() {
     assert!(files.next_work(later).is_none());
     let deadline = files.deadline().unwrap();
     assert_eq!(deadline, later + Duration::from_millis(15));
-    assert!(matches!(files.next_work(deadline), Some(FileWork::CreateSpare)));
-    files.finish_spare(deadline, true);
+    assert!(matches!(files.next_work(deadline), Some(FileWork::PrepareSpares { .. })));
+    files.finish_spares(deadline, true);
     assert_eq!(files.deadline(), None);
 }
 
@@ -163,13 +163,13 @@ fn next_snapshot_ends_the_pause_of_a_compaction() {
 #[test]
 fn spare_creation_backs_off_when_disk_is_full() {
     let mut files = FileQueue::default();
-    files.set_spares_needed(2);
-    assert!(matches!(files.next_work(Time::ZERO), Some(FileWork::CreateSpare)));
-    files.finish_spare(Time::ZERO, false);
-    files.set_spares_needed(2);
+    files.set_needs_spares(true);
+    assert!(matches!(files.next_work(Time::ZERO), Some(FileWork::PrepareSpares { .. })));
+    files.finish_spares(Time::ZERO, false);
+    files.set_needs_spares(true);
     assert!(files.next_work(Time::ZERO).is_none());
     let later = Time::ZERO + SPARE_RETRY_DELAY;
-    assert!(matches!(files.next_work(later), Some(FileWork::CreateSpare)));
+    assert!(matches!(files.next_work(later), Some(FileWork::PrepareSpares { .. })));
 }
 
 #[test]

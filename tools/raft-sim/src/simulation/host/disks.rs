@@ -7,6 +7,10 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use raft_model::{
+    BatchBuilder, ENTRY_HEADER_BYTES, EntryHeader, EntryKind, EntryRef, Index, LogId, LogTime, Term,
+};
+
 use crate::disk::{DiskFaults, SimulatedDisk};
 use crate::simulation::invariants::GrantedVote;
 use crate::simulation::random::Random;
@@ -144,6 +148,40 @@ impl SimulatedDisk {
         Some(path)
     }
 
+    /// The newest segment on the device, if its header has the flag of a reused one.
+    pub(crate) fn read_reused_segment(&self, now: u64) -> Option<(PathBuf, Vec<u8>)> {
+        let files = self.device_files(now).into_iter().map(|(path, _)| path);
+        let path = files.filter(|path| is_segment(path)).max()?;
+        let segment = self.read_device_file(&path, now).ok()?;
+        (read_uint_le(&segment, 10, 2)? & 4 != 0).then_some((path, segment))
+    }
+
+    /// After a power loss, gives a torn block in a reused segment the worst old bytes possible:
+    /// valid entries in the place of the lost ones, which either continue the log or are older.
+    pub(crate) fn imitate_lost_entries(&self, now: u64, rng: &mut Random) -> Option<()> {
+        let (path, segment) = self.read_reused_segment(now)?;
+        let block = *block_offsets(&segment).last()? as usize;
+        let field = |offset, len| read_uint_le(&segment, block + offset, len);
+        let mut last = LogId::new(Term(field(40, 8)?), Index(field(32, 8)?));
+        let (mut count, mut offset) = (field(12, 4)? as usize, block + BLOCK_HEADER_BYTES);
+        let end = offset + field(48, 4)? as usize;
+        while let Ok(entry) = EntryRef::read(segment.get(offset..end)?) {
+            (last, count) = (entry.id(), count.checked_sub(1)?);
+            offset += entry.bytes().len();
+        }
+        let mut payload_bytes = (end - offset).checked_sub(count * ENTRY_HEADER_BYTES)?;
+        if rng.permille(300) {
+            last.index = Index(last.index.0 / 2);
+        }
+        let mut entries = BatchBuilder::default();
+        for _ in 0..count {
+            last.index = last.index.next();
+            let header = EntryHeader { kind: EntryKind::NOOP, id: last, time: LogTime(0) };
+            entries.push(header, &vec![0; std::mem::take(&mut payload_bytes)]);
+        }
+        self.replace_durably(&path, offset as u64, entries.take()?.as_bytes()).ok()
+    }
+
     /// Whether the hard state on the device at `now` contains `vote` or a later term. That must
     /// hold for both copies, since either may be corrupted.
     pub(crate) fn has_durable_vote(&self, now: u64, vote: &GrantedVote) -> bool {
@@ -166,12 +204,15 @@ fn is_snapshot(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "snap" || extension == "part")
 }
 
-/// Returns the offset of each block. A block's header repeats that offset at byte 16, and has the
-/// length of its entries at byte 48.
+/// Returns the offset of each block. A block's header begins with a magic that contains the salt at
+/// byte 88 of the segment, and has the length of its entries at byte 48.
 fn block_offsets(segment: &[u8]) -> Vec<u64> {
     let mut blocks = Vec::new();
     let mut offset = FIRST_BLOCK_OFFSET;
-    while read_uint_le(segment, offset + 16, 8) == Some(offset as u64) {
+    let magic = read_uint_le(segment, 88, 8).unwrap_or_default() ^ u64::from_le_bytes(*b"RAFTBLOK");
+    while read_uint_le(segment, offset, 8) == Some(magic)
+        && read_uint_le(segment, offset + 16, 8) == Some(offset as u64)
+    {
         blocks.push(offset as u64);
         let length = read_uint_le(segment, offset + 48, 4).unwrap_or_default() as usize;
         offset = (offset + BLOCK_HEADER_BYTES + length).next_multiple_of(BLOCK_ALIGNMENT);

@@ -12,6 +12,7 @@ use super::HostState;
 use super::process::CrashKind;
 use crate::simulation::event_queue::SimEvent;
 use crate::simulation::network::SocketOwner;
+use crate::simulation::random::Random;
 use crate::simulation::report::recorder;
 use crate::simulation::{Fault, Simulation, SimulationPhase};
 
@@ -149,7 +150,13 @@ impl Simulation {
         host.generation += 1;
         match crash_kind {
             CrashKind::ProcessKill => host.disk.crash_process(at),
-            CrashKind::PowerLoss => host.disk.lose_power(at),
+            CrashKind::PowerLoss => {
+                host.disk.lose_power(at);
+                let mut rng = Random::stream(at, "old entries");
+                if host.disk.imitate_lost_entries(at, &mut rng).is_some() {
+                    recorder::mark("world", "old entries imitate a torn write");
+                }
+            }
         }
         host.disk_busy_until = at;
         self.observed[host_id].leader_term = None;

@@ -127,6 +127,10 @@ impl Simulation {
     fn record_recovery(&mut self, host_id: usize, report: &RecoveryReport) {
         if report.torn_tail.is_some() {
             recorder::mark("world", "torn end cut at start");
+            if report.clean_shutdown && !self.hosts[host_id].is_tainted {
+                let problem = "it reports a torn write after a clean shutdown".to_owned();
+                self.report_if_failed(host_id, Err(problem));
+            }
         }
         if report.notes.iter().any(|note| note.starts_with("the log was reset")) {
             recorder::mark("world", "log begun anew at start");
@@ -438,9 +442,26 @@ impl Simulation {
                     recorder::mark("world", "segment begun without a spare")
                 }
             }
+            if rotation != SegmentRotation::None {
+                self.check_segment_reuse(host_id);
+            }
         }
         self.hosts[host_id].process.reports.push(report);
         self.schedule_iteration(host_id, self.now);
+    }
+
+    /// Checks that a node which may still be downgraded hasn't begun a reused segment.
+    fn check_segment_reuse(&mut self, host_id: usize) {
+        let host = &self.hosts[host_id];
+        if host.disk.read_reused_segment(self.now).is_none() {
+            return;
+        }
+        recorder::mark("world", "segment reused");
+        let level = host.driver().map(|driver| driver.state().feature_level());
+        if let Some(level @ 1..13) = level {
+            let problem = format!("it reuses a segment at feature level {level}");
+            self.report_if_failed(host_id, Err(problem));
+        }
     }
 
     pub(crate) fn on_file_work_done(&mut self, host_id: usize, generation: u64) {

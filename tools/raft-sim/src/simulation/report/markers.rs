@@ -161,6 +161,8 @@ const MARKERS: &[Marker] = &[
     ("world", "newer answer refused", "refuses an answer that an older client can't read"),
     ("world", "segment begun", "begins a segment"),
     ("world", "segment begun without a spare", "begins a segment without a spare"),
+    ("world", "segment reused", "reuses a segment"),
+    ("world", "old entries imitate a torn write", "has old entries in the place of a torn write"),
     ("archive", "green", "restores an archive that is green"),
     ("archive", "merged", "merges archived files"),
     ("archive", "gap", "has a gap in its archive"),

@@ -1,0 +1,118 @@
+//! *Retired* files: compacted segments that are kept to become [spares](super::spares) again.
+//!
+//! Compaction frees a whole snapshot interval at once, so these files last until the next one. They
+//! hold no descriptor or mapping meanwhile, and are the first to go when space is short.
+
+use std::collections::VecDeque;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+use std::sync::{Mutex, MutexGuard};
+
+use super::shared::SharedStorage;
+use super::spares::SpareSegment;
+use crate::directory::layout::{RETIRED_PREFIX, SPARE_PREFIX};
+use crate::log::segment::FIRST_BLOCK_OFFSET;
+use crate::{AccessMode, Disk, DiskFile, IoCause, StorageError};
+
+/// Oldest first, which gives a program that is copying a file the most time before it changes.
+#[derive(Debug, Default)]
+pub(super) struct RetiredFiles(Mutex<VecDeque<RetiredFile>>);
+
+#[derive(Debug)]
+struct RetiredFile {
+    path: PathBuf,
+    capacity: u64,
+}
+
+impl<D: Disk> SharedStorage<D> {
+    fn retired(&self) -> MutexGuard<'_, VecDeque<RetiredFile>> {
+        self.retired.0.lock().expect("the retired files lock isn't poisoned")
+    }
+
+    pub(crate) fn retired_bytes(&self) -> u64 {
+        self.retired().iter().map(|file| file.capacity).sum()
+    }
+
+    /// Durably takes a compacted segment out of the log. It is kept for reuse if its size suits
+    /// the log, and the retired files stay within `max_bytes`.
+    pub(super) fn retire(&self, segment: &Path, max_bytes: u64) -> Result<(), StorageError> {
+        let room_bytes = max_bytes.saturating_sub(self.retired_bytes());
+        // Smaller files would make rotations more frequent for ever.
+        let sizes = self.next_segment_bytes() / 2..=self.max_segment_bytes().min(room_bytes);
+        let capacity = if sizes.is_empty() { 0 } else { self.capacity_of(segment)? };
+        if capacity <= FIRST_BLOCK_OFFSET || !sizes.contains(&capacity) {
+            self.remove(segment)?;
+            return self.sync_log_directory();
+        }
+        let path = self.new_temp_path(RETIRED_PREFIX);
+        match self.disk.rename(segment, &path) {
+            // A full disk may have no room for the new name.
+            Err(error) if IoCause::of(&error) == IoCause::NoSpace => {
+                return self.retire(segment, 0);
+            }
+            result => result.map_err(StorageError::disk("rename", segment))?,
+        }
+        // Otherwise a power loss could bring back the segment's name, with new bytes in its file.
+        self.sync_log_directory()?;
+        self.retired().push_back(RetiredFile { path, capacity });
+        Ok(())
+    }
+
+    /// The usable length of a segment's file, which startup may have trimmed.
+    fn capacity_of(&self, path: &Path) -> Result<u64, StorageError> {
+        let length = self.disk.open(path, AccessMode::Read).and_then(|file| file.length());
+        let length = length.map_err(StorageError::disk("read the length of", path))?;
+        Ok(length / FIRST_BLOCK_OFFSET * FIRST_BLOCK_OFFSET)
+    }
+
+    /// Turns the oldest retired file of at least `min_bytes` into a spare. Removes it instead if it
+    /// must not be overwritten.
+    pub(super) fn reuse_retired(
+        &self,
+        min_bytes: u64,
+    ) -> Result<Option<SpareSegment<D>>, StorageError> {
+        let mut retired = self.retired();
+        let position = retired.iter().position(|file| file.capacity >= min_bytes);
+        let Some(RetiredFile { path: old_path, capacity }) =
+            position.and_then(|position| retired.remove(position))
+        else {
+            return Ok(None);
+        };
+        drop(retired);
+        let must_map = self.maps_all_appends.load(Ordering::Relaxed);
+        let file = self.disk.open(&old_path, AccessMode::Write);
+        let region = file.and_then(|file| file.map_for_reuse(capacity as usize, must_map));
+        let Some(region) = region.map_err(StorageError::disk("map", &old_path))? else {
+            self.remove(&old_path)?;
+            return self.sync_log_directory().map(|()| None);
+        };
+        let path = self.new_temp_path(SPARE_PREFIX);
+        self.disk.rename(&old_path, &path).map_err(StorageError::disk("rename", &old_path))?;
+        Ok(Some(SpareSegment { path, region, capacity, is_reused: true, written_end: capacity }))
+    }
+
+    /// Removes as many retired files as `directory` lacks for `bytes` and the `MinFreeSpace`
+    /// reserve.
+    pub(crate) fn make_room(&self, directory: &Path, bytes: u64) -> Result<(), StorageError> {
+        let retired_bytes = self.retired_bytes();
+        if retired_bytes == 0 {
+            return Ok(());
+        }
+        let needed_bytes = bytes.saturating_add(self.min_free_bytes);
+        let missing_bytes = needed_bytes.saturating_sub(self.free_bytes(directory)?);
+        while self.remove_retired_above(retired_bytes.saturating_sub(missing_bytes))? {}
+        Ok(())
+    }
+
+    /// Removes one retired file if they take more than `max_bytes`, and returns whether it did.
+    pub(super) fn remove_retired_above(&self, max_bytes: u64) -> Result<bool, StorageError> {
+        let is_above = self.retired_bytes() > max_bytes;
+        let Some(file) = is_above.then(|| self.retired().pop_front()).flatten() else {
+            return Ok(false);
+        };
+        self.remove(&file.path)?;
+        // ext4 releases the blocks when it commits the removal.
+        self.sync_log_directory()?;
+        Ok(true)
+    }
+}
