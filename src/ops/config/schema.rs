@@ -76,9 +76,9 @@ pub(super) const STORAGE_KEYS: &[KeySpec<StorageSection>] = &[
             store: |storage, index| storage.maps_all_appends = index == 1,
             selected_index: |storage| usize::from(storage.maps_all_appends),
         },
-        doc: "How entries reach a log file. `auto` copies appends below 16 KiB into the file's \
-              memory mapping, and writes larger ones with `pwritev`. `mapping` copies all of them, \
-              which [costs more CPU time](../benchmarks.md#in-production). The files and their \
+        doc: "How entries reach a log file. `auto` copies short appends into the file's memory \
+              mapping, and writes the others with `pwritev`. `mapping` copies all of them, which \
+              [costs more CPU time](../benchmarks.md#in-production). The files and their \
               durability are the same.",
     },
     KeySpec {

@@ -1,12 +1,15 @@
 //! Tests with full disks, stalled disks and power loss.
 
 use std::fs;
+use std::path::Path;
 
 use raft_test_cluster::harness::{
     Cluster, ClusterSpec, TestVolume, make_leader, number_after, wait_until,
 };
 use rustix::process::Signal;
 
+use super::file_systems::mount_xfs;
+use super::reuse::write_until_reuse;
 use crate::load::Load;
 
 /// The default number of simulated power losses. Set `RAFT_POWER_CUTS=50` for more.
@@ -20,13 +23,19 @@ fn mount_volumes(cluster: &Cluster, size_mib: u64) -> Vec<TestVolume> {
 #[test]
 #[ignore = "needs root"]
 fn acknowledged_writes_survive_power_loss_on_all_nodes() {
-    lose_power_under_load("auto");
+    lose_power_under_load("auto", TestVolume::mount);
 }
 
 #[test]
 #[ignore = "needs root"]
 fn mapped_appends_survive_power_loss_on_all_nodes() {
-    lose_power_under_load("mapping");
+    lose_power_under_load("mapping", TestVolume::mount);
+}
+
+#[test]
+#[ignore = "needs root, mkfs.xfs and --full"]
+fn acknowledged_writes_survive_power_loss_on_xfs() {
+    lose_power_under_load("auto", mount_xfs);
 }
 
 #[test]
@@ -70,14 +79,18 @@ fn cluster_with_append(append: &str) -> Cluster {
     cluster
 }
 
-fn lose_power_under_load(append: &str) {
+/// Every second power loss hits reused segments.
+fn lose_power_under_load(append: &str, mount: fn(&Path, u64) -> TestVolume) {
     let mut cluster = cluster_with_append(append);
-    let volumes = mount_volumes(&cluster, 160);
+    let volumes = Vec::from_iter(cluster.ids().map(|id| mount(&cluster.data_directory(id), 160)));
     let rounds = std::env::var("RAFT_POWER_CUTS").ok().and_then(|rounds| rounds.parse().ok());
     cluster.start_all();
     cluster.wait_for_leader();
     let load = Load::start(&cluster, 4);
     for round in 0..rounds.unwrap_or(DEFAULT_POWER_LOSS_COUNT) {
+        if round % 2 == 1 {
+            write_until_reuse(&cluster);
+        }
         // Vary the number of writes between power losses.
         load.wait_for_writes(40 + 17 * u64::from(round % 7));
         // The settings differ only for large blocks.

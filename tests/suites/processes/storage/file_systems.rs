@@ -19,7 +19,7 @@ fn start_on(mount: fn(&Path, u64) -> TestVolume) -> (Cluster, TestVolume) {
     (cluster, volume)
 }
 
-fn mount_xfs(path: &Path, _: u64) -> TestVolume {
+pub(super) fn mount_xfs(path: &Path, _: u64) -> TestVolume {
     TestVolume::mount_with(path, XFS_MIB, &["mkfs.xfs"])
 }
 

@@ -5,5 +5,6 @@ mod disk_full;
 mod disks;
 mod file_systems;
 mod lost_directory;
+mod reuse;
 pub(crate) mod snapshots;
 mod syncs;

@@ -25,6 +25,8 @@ const REQUIRED_MARKERS: &[(&str, &str)] = &[
     ("C64-report-new-value-as-previous", "tells a poll a previous value"),
     ("C65-order-expiry-after-put", "executes a batch"),
     ("C73-ignore-apply-backlog-unless-huge", "replays its log slowly"),
+    ("S16-skip-digest-check", "has old entries in the place of a torn write"),
+    ("S16-take-old-entries-for-corruption", "has old entries in the place of a torn write"),
     ("S18-retry-partial-write-on-full-disk", "WriteFailed"),
     ("S19-merge-with-truncated-extent", "replaces the end of its log"),
     ("S25-drop-pending-retry-on-full-disk", "NoSpace"),

@@ -1,9 +1,11 @@
-//! The fault `Interruptions`: crashes at moments that random crashes rarely hit. They closely
-//! follow a truncation or reset of the log, so that the next start finds the files in a rare state.
+//! The fault `Interruptions`: crashes at moments that random crashes rarely hit. They tear a
+//! write, or closely follow a truncation or reset of the log, so that the next start finds the files
+//! in a rare state.
 
 use raft_storage::{FileReport, LogWork, StorageError};
 
 use crate::simulation::host::process::CrashKind;
+use crate::simulation::random::Random;
 use crate::simulation::{Fault, Simulation};
 
 /// The maximum duration of a log reset on a fast disk.
@@ -11,6 +13,10 @@ const MAX_RESET_NANOS: u64 = 10_000_000;
 
 /// The typical upper bound on the time until data sent over a cut link arrives.
 const RECONNECT_NANOS: u64 = 1_000_000_000;
+
+/// A write is only worth tearing if it has several sectors.
+const MIN_TORN_BYTES: usize = 1024;
+const NANOS_BEFORE_SYNC_ENDS: u64 = 1000;
 
 impl Simulation {
     /// Blocks the leader's outbound messages for long enough that the other nodes can elect a new
@@ -38,6 +44,19 @@ impl Simulation {
     /// overwritten entries must not reappear.
     pub(crate) fn on_entries_overwritten(&mut self, host_id: usize, at: u64) {
         self.maybe_kill_within(host_id, at, self.faults.election_timeout);
+    }
+
+    /// Called for a write of entries whose sync finishes at `finished_at`. Now and then, the power
+    /// fails just before that.
+    pub(crate) fn maybe_tear_write(&mut self, host_id: usize, bytes: usize, finished_at: u64) {
+        if bytes > MIN_TORN_BYTES
+            && self.is_fault_active(Fault::Interruptions)
+            && self.is_fault_active(Fault::PowerCuts)
+            && Random::stream(self.now, "torn writes").permille(3)
+        {
+            let at = finished_at.saturating_sub(NANOS_BEFORE_SYNC_ENDS).max(self.now);
+            self.schedule_kill(host_id, at, CrashKind::PowerLoss);
+        }
     }
 
     /// Called for file work that finishes on disk at `finished_at` and is reported at

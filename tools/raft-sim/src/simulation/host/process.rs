@@ -330,7 +330,9 @@ impl Simulation {
         let workers = host.server.as_mut().and_then(|server| server.io().workers.as_mut());
         let Some(workers) = workers else { return };
         self.ledgers[host_id].start_work(&work);
+        let mut bytes = 0;
         if let LogWork::Write { batches, .. } = &work {
+            bytes = batches.iter().map(|batch| batch.bytes_len()).sum();
             self.auth_history.record_batches(batches);
             batches.iter().for_each(|batch| self.history.expiry.record_write(batch, started_at));
             let will_replay_log = self.custom_machine.is_some()
@@ -349,6 +351,7 @@ impl Simulation {
         host.disk_busy_until = host.disk_busy_until.max(finished_at);
         self.queue
             .push(finished_at, SimEvent::LogWorkDone { host_id, generation: host.generation });
+        self.maybe_tear_write(host_id, bytes, finished_at);
         if is_reset {
             self.on_log_reset(host_id);
         } else if is_overwrite {

@@ -1,0 +1,73 @@
+//! Tests that nodes reuse their log segments, and only if they can no longer be downgraded.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::PathBuf;
+
+use raft_test_cluster::harness::{
+    Cluster, ClusterSpec, Release, ReleaseCheckout, TestVolume, data_files, wait_until,
+};
+use rustix::process::Signal;
+
+/// Whether a segment has the format of a reused one.
+fn is_reused(path: &PathBuf) -> bool {
+    let mut head = [0; 9];
+    // The node may have compacted it just now.
+    File::open(path).and_then(|mut file| file.read_exact(&mut head)).is_ok() && head[8] == 2
+}
+
+/// Writes about 4 MiB, and lets the nodes compact their logs. Returns the last value.
+fn write_and_compact(cluster: &Cluster, round: usize) -> String {
+    let value = format!("{round:010}").repeat(90_000);
+    let mut client = cluster.client();
+    (0..5).for_each(|_| drop(client.put_until_acked("filler", &value)));
+    cluster.try_ctl("snapshot trigger");
+    value
+}
+
+/// Writes until each node appends to a reused segment.
+pub(super) fn write_until_reuse(cluster: &Cluster) {
+    let mut round = 0;
+    wait_until("all nodes to reuse a segment", || {
+        round += 1;
+        write_and_compact(cluster, round);
+        cluster.ids().all(|id| data_files(cluster, id, "log", "seg").last().is_some_and(is_reused))
+    });
+}
+
+/// Compacts a node's log many times at the feature level of 0.12, lets `crash` end the node, and
+/// starts 0.12 on its data.
+fn downgrade_after(cluster: &mut Cluster, crash: impl FnOnce(&mut Cluster)) {
+    let old_build = ReleaseCheckout::built(Release::V0_12);
+    let setting = format!("Cluster.MaxFeatureLevel={}", Release::V0_12.feature_level());
+    cluster.start_node_with(1, &["--set", &setting, "--set", "Storage.SegmentSize=16MiB"]);
+    let values = Vec::from_iter((0..10).map(|round| write_and_compact(cluster, round)));
+    crash(cluster);
+    let segments = data_files(cluster, 1, "log", "seg");
+    assert!(segments.len() < 5 && !segments.iter().any(is_reused), "{segments:?}");
+    cluster.start_node_with_binary(1, &old_build.raft_binary());
+    cluster.wait_for_leader();
+    assert!(cluster.client().get("filler").as_ref() == values.last());
+}
+
+#[test]
+#[ignore = "needs the git history"]
+fn pinned_node_can_be_downgraded_after_a_kill() {
+    let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
+    downgrade_after(&mut cluster, |cluster| drop(cluster.stop_all(Signal::KILL)));
+}
+
+#[test]
+#[ignore = "needs root, the git history and --full"]
+fn pinned_node_can_be_downgraded_after_a_power_loss() {
+    let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
+    let volumes = [TestVolume::mount(&cluster.data_directory(1), 160)];
+    downgrade_after(&mut cluster, |cluster| {
+        TestVolume::simulate_power_loss(&volumes);
+        if cluster.is_running(1) {
+            cluster.node(1).kill();
+        }
+        volumes[0].remount();
+    });
+    cluster.stop_all(Signal::KILL);
+}
