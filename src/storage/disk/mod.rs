@@ -89,6 +89,14 @@ pub trait DiskFile: fmt::Debug + Send + Sync + 'static {
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
+    /// Like [`DiskFile::write_at`], but waits until the device has the bytes, and leaves nothing in
+    /// the page cache. It may skip the flush, so it doesn't make them durable.
+    fn write_through(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.write_at(offset, bytes)?;
+        self.sync()?;
+        self.drop_cache()
+    }
+
     /// Extends the file to `length` bytes of zeros and reserves the space for them on the disk, so
     /// that no write within them can fail for lack of space.
     fn allocate(&self, length: u64) -> io::Result<()>;
@@ -108,14 +116,19 @@ pub trait DiskFile: fmt::Debug + Send + Sync + 'static {
     /// Maps the first `length` bytes for writing. All of them must be allocated.
     fn map(&self, length: usize) -> io::Result<Self::Region>;
 
-    /// Like [`DiskFile::map`], for a file whose old contents will be overwritten. `must_map` is as
-    /// in [`MappedRegion::store_all`]. Returns `None` if another name or a reader relies on the old
-    /// contents, or if overwriting them could need free space.
-    fn map_for_reuse(&self, _length: usize, _must_map: bool) -> io::Result<Option<Self::Region>> {
-        Ok(None)
+    /// Whether the file may be overwritten: no other name or reader relies on its contents, and its
+    /// file system overwrites in place.
+    fn is_reusable(&self) -> io::Result<bool> {
+        Ok(false)
     }
 
-    /// Makes [`DiskFile::map_for_reuse`] decline this file, in any process, while it is open.
+    /// Like [`DiskFile::map`], for a reusable file. It also reserves the space that a copy may have
+    /// left shared or missing. `must_map` is as in [`MappedRegion::store_all`].
+    fn map_for_reuse(&self, length: usize, _must_map: bool) -> io::Result<Self::Region> {
+        self.map(length)
+    }
+
+    /// Makes this file not [reusable](DiskFile::is_reusable), for any process, while it is open.
     fn prevent_reuse(&self) {}
 }
 

@@ -36,21 +36,10 @@ pub fn preallocate(file: &File, length: u64) -> io::Result<()> {
 }
 
 /// Makes sure that overwriting the first `length` bytes of `file` needs no free space, although a
-/// copy may have left holes or shared blocks in it. Returns `false` if that isn't possible.
-pub(super) fn reserve_for_overwrite(file: &File, length: u64) -> io::Result<bool> {
-    let result = match FileSystemType::of_file(file)? {
-        FileSystemType::XFS => unshare(file),
-        FileSystemType::EXT4 => preallocate(file, length),
-        // Others may copy on write, and then gain nothing from old space either.
-        _ => return Ok(false),
-    };
-    match result {
-        Ok(()) => Ok(true),
-        Err(error) if matches!(IoCause::of(&error), IoCause::NoSpace | IoCause::Unsupported) => {
-            Ok(false)
-        }
-        Err(error) => Err(error),
-    }
+/// copy may have left holes or shared blocks in it.
+pub(super) fn reserve_for_overwrite(file: &File, length: u64) -> io::Result<()> {
+    let is_xfs = FileSystemType::of_file(file)? == FileSystemType::XFS;
+    if is_xfs { unshare(file) } else { preallocate(file, length) }
 }
 
 pub(super) fn write_zeros(file: &File, range: Range<u64>) -> io::Result<()> {

@@ -7,14 +7,14 @@ use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use rustix::fs::{Advice, OFlags};
+use rustix::fs::{Advice, OFlags, fcntl_getfl, fcntl_setfl};
 use rustix::io::{pread, retry_on_intr};
 
 use super::ignore_not_found;
 use super::mapping::FileMapping;
 use super::preallocation::reserve_for_overwrite;
 use super::sync::{sync_all, sync_data};
-use crate::{AccessMode, Disk, DiskFile, IoCause, NoFreeInodesError, preallocate};
+use crate::{AccessMode, Disk, DiskFile, FileSystemType, IoCause, NoFreeInodesError, preallocate};
 
 /// The host's file system.
 #[derive(Clone, Copy, Debug, Default)]
@@ -133,14 +133,7 @@ impl Disk for RealDisk {
             .truncate(false)
             .open(path)
             .map_err(|error| explain_creation_error(path, error))?;
-        for _ in 1..LOCK_ATTEMPTS {
-            match file.try_lock() {
-                Ok(()) => return Ok(RealLock { _file: file }),
-                Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_RETRY_DELAY),
-                Err(TryLockError::Error(error)) => return Err(error),
-            }
-        }
-        file.try_lock()?;
+        retry_while_locked(|| file.try_lock())?;
         Ok(RealLock { _file: file })
     }
 
@@ -150,14 +143,11 @@ impl Disk for RealDisk {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
             Err(error) => return Err(error),
         };
-        for _ in 0..LOCK_ATTEMPTS {
-            match file.try_lock_shared() {
-                Ok(()) => return Ok(false),
-                Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_RETRY_DELAY),
-                Err(TryLockError::Error(error)) => return Err(error),
-            }
+        match retry_while_locked(|| file.try_lock_shared()) {
+            Ok(()) => Ok(false),
+            Err(TryLockError::WouldBlock) => Ok(true),
+            Err(TryLockError::Error(error)) => Err(error),
         }
-        Ok(true)
     }
 
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
@@ -185,6 +175,18 @@ impl DiskFile for RealFile {
         self.file.write_all_at(bytes, offset)
     }
 
+    fn write_through(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        match write_direct(&self.file, offset, bytes) {
+            // The file system lacks `O_DIRECT`, or these aren't whole sectors.
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
+                self.write_at(offset, bytes)?;
+                self.sync()?;
+                self.drop_cache()
+            }
+            result => result,
+        }
+    }
+
     fn allocate(&self, length: u64) -> io::Result<()> {
         preallocate(&self.file, length)
     }
@@ -206,28 +208,55 @@ impl DiskFile for RealFile {
         FileMapping::new(self.file.try_clone()?, length)
     }
 
-    fn map_for_reuse(&self, length: usize, must_map: bool) -> io::Result<Option<FileMapping>> {
-        let is_exclusive = self.file.metadata()?.nlink() == 1 && self.file.try_lock().is_ok();
-        if !is_exclusive {
-            return Ok(None);
+    fn is_reusable(&self) -> io::Result<bool> {
+        // Other file systems may copy on write, and then gain nothing from old space.
+        let file_system = FileSystemType::of_file(&self.file)?;
+        let is_exclusive = [FileSystemType::EXT4, FileSystemType::XFS].contains(&file_system)
+            && self.file.metadata()?.nlink() == 1
+            && self.file.try_lock().is_ok();
+        if is_exclusive {
+            self.file.unlock()?;
         }
-        self.file.unlock()?;
-        if !reserve_for_overwrite(&self.file, length as u64)? {
-            return Ok(None);
-        }
+        Ok(is_exclusive)
+    }
+
+    fn map_for_reuse(&self, length: usize, must_map: bool) -> io::Result<FileMapping> {
+        reserve_for_overwrite(&self.file, length as u64)?;
         // `pwritev` leaves large folios in the cache, and a short store through the mapping would
         // make each sync write a whole one.
         if !must_map {
             self.drop_cache()?;
         }
-        Ok(Some(self.map(length)?.with_old_bytes()))
+        Ok(self.map(length)?.with_old_bytes())
     }
 
     fn prevent_reuse(&self) {
-        // A node holds the lock only after it has renamed the file, which the reader then notices.
-        // Where locks don't work, a node reuses nothing.
-        let _ = self.file.try_lock_shared();
+        // A node holds the lock for an instant. Where locks don't work, it reuses nothing.
+        let _ = retry_while_locked(|| self.file.try_lock_shared());
     }
+}
+
+fn write_direct(file: &File, offset: u64, bytes: &[u8]) -> io::Result<()> {
+    let alignment = MIN_DIRECT_ALIGNMENT as usize;
+    let mut buffer: Vec<u8> = Vec::with_capacity(alignment + bytes.len());
+    let padding = buffer.as_ptr().align_offset(alignment);
+    buffer.resize(padding, 0);
+    buffer.extend_from_slice(bytes);
+    let flags = fcntl_getfl(file)?;
+    fcntl_setfl(file, flags | OFlags::DIRECT)?;
+    let result = file.write_all_at(&buffer[padding..], offset);
+    fcntl_setfl(file, flags)?;
+    result
+}
+
+fn retry_while_locked(lock: impl Fn() -> Result<(), TryLockError>) -> Result<(), TryLockError> {
+    for _ in 1..LOCK_ATTEMPTS {
+        match lock() {
+            Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_RETRY_DELAY),
+            result => return result,
+        }
+    }
+    lock()
 }
 
 /// Unlike `Path::is_dir`, this doesn't mistake a failed disk for a missing directory.

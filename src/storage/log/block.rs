@@ -93,6 +93,18 @@ impl BlockHeader {
         })
     }
 
+    /// Whether `bytes` start with a header of this segment, which may have one damaged field. Old
+    /// bytes can't look like that, since they were written before the salt was chosen.
+    pub(crate) fn has_trace(bytes: &[u8], salt: u64) -> bool {
+        let Some(mut header) = bytes.first_chunk::<BLOCK_HEADER_BYTES>().copied() else {
+            return false;
+        };
+        let magic = (BLOCK_MAGIC ^ salt).to_le_bytes();
+        let has_magic = header[..8] == magic;
+        header[..8].copy_from_slice(&magic);
+        has_magic || LittleEndian::read_u32(&header[8..12]) == checksum(&header, 8)
+    }
+
     /// Derives the segment's salt, assuming that `bytes` starts with one of its block headers.
     pub(crate) fn extract_salt(bytes: &[u8]) -> Option<u64> {
         bytes.first_chunk().map(|magic| u64::from_le_bytes(*magic) ^ BLOCK_MAGIC)

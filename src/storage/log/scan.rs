@@ -449,6 +449,12 @@ pub(crate) fn scan_tail<F: DiskFile>(
     scan: &mut SegmentScan,
 ) -> Result<(), StorageError> {
     let (alignment, length) = (u64::from(header.alignment), window.length());
+    let next_block = header.align_up(scan.end);
+    if header.is_reused
+        && BlockHeader::has_trace(window.get(next_block, BLOCK_HEADER_BYTES)?, header.salt)
+    {
+        scan.written_end = next_block + BLOCK_HEADER_BYTES as u64;
+    }
     let mut offset = scan.end;
     while offset < length {
         let next = (offset / alignment + 1) * alignment;
@@ -466,7 +472,7 @@ pub(crate) fn scan_tail<F: DiskFile>(
                 scan.written_end = scan.written_end.max(block.end().min(length));
             }
             scan.watermark = scan.watermark.max(block.watermark);
-            if offset > header.align_up(scan.end) && scan.next_header.is_none() {
+            if offset > next_block && scan.next_header.is_none() {
                 scan.next_header = Some(block);
             }
         }

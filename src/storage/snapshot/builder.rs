@@ -26,8 +26,6 @@ pub(super) struct SnapshotBuilder<D: Disk> {
     phase: BuildPhase<D>,
     /// The length of the file so far.
     written_bytes: u64,
-    /// Everything before this offset is durable.
-    synced_bytes: u64,
     encoder: SnapshotEncoder,
     /// Encoded bytes that aren't written yet.
     buffer: Vec<u8>,
@@ -85,7 +83,6 @@ impl<D: Disk> SnapshotBuilder<D> {
             header,
             phase: BuildPhase::Writing(source),
             written_bytes: 0,
-            synced_bytes: 0,
             encoder,
             buffer: header_bytes,
         };
@@ -166,27 +163,16 @@ impl<D: Disk> SnapshotBuilder<D> {
         {
             state = self.encoder.encode_chunks(source.as_mut(), &mut self.buffer);
         }
-        self.flush(shared)?;
         let is_finished = state == SourceState::Finished;
         if is_finished {
             self.check_source()?;
             self.encoder.encode_footer(&mut self.buffer);
-            self.flush(shared)?;
         }
-        let unsynced_bytes = self.written_bytes - self.synced_bytes;
-        // Unsynced bytes would reach the disk in one burst, which the log would have to wait for.
-        if unsynced_bytes > 0 {
-            self.file.sync().map_err(StorageError::disk_or_no_space(
-                "sync",
-                &self.temp_path,
-                unsynced_bytes,
-            ))?;
-            self.synced_bytes = self.written_bytes;
-            // The verification must read from the device. Dropping the cache after each sync also
-            // lets the next write reuse these pages.
-            self.file
-                .drop_cache()
-                .map_err(StorageError::disk("drop the cache of", &self.temp_path))?;
+        self.flush(shared)?;
+        if is_finished {
+            let map_error =
+                StorageError::disk_or_no_space("sync", &self.temp_path, self.written_bytes);
+            self.file.sync().map_err(map_error)?;
         }
         Ok(is_finished)
     }
@@ -203,11 +189,16 @@ impl<D: Disk> SnapshotBuilder<D> {
         Ok(())
     }
 
+    /// Writes the buffer to the device. From the page cache, it would get there in one long burst,
+    /// which the log would have to wait for. The verification must read from the device, too.
     fn flush(&mut self, shared: &SharedStorage<D>) -> Result<(), StorageError> {
         let bytes = self.buffer.len() as u64;
+        if bytes == 0 {
+            return Ok(());
+        }
         shared.make_room(&shared.layout.snapshots, bytes)?;
         let map_error = StorageError::disk_or_no_space("write", &self.temp_path, bytes);
-        self.file.write_at(self.written_bytes, &self.buffer).map_err(map_error)?;
+        self.file.write_through(self.written_bytes, &self.buffer).map_err(map_error)?;
         self.written_bytes += bytes;
         self.buffer.clear();
         Ok(())

@@ -157,7 +157,8 @@ impl<D: Disk> SnapshotWorker<D> {
             return Ok(false);
         }
         let path = self.shared.layout.snapshot(id.last);
-        let file = match SnapshotFile::open_with(&self.shared.disk, &path, AccessMode::Read) {
+        // Readahead would queue up requests that the log's syncs have to wait for.
+        let file = match SnapshotFile::open_with(&self.shared.disk, &path, AccessMode::ReadDirect) {
             Ok(Ok(file)) if file.id() == id => file,
             Ok(_) => return Ok(false),
             Err(StorageError::Disk { source, .. })

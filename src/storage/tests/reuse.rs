@@ -276,6 +276,35 @@ fn view_shows_no_old_entries_if_a_header_is_lost() {
 }
 
 #[test]
+fn damaged_header_of_the_last_block_is_noticed_and_its_entries_are_salvaged() {
+    let node = Node::reusing(BLOCKS_PER_SEGMENT + 1);
+    let intact = node.disk.after_process_exit();
+    let expected = viewed_indexes(&inspect(&intact).view().unwrap());
+    let segments = intact.files_with_extension("seg");
+    for byte in 0..64 {
+        let disk = intact.deep_clone();
+        disk.corrupt(&segments[1], |bytes| bytes[4096 + 5 * BLOCK_BYTES + byte] ^= 1);
+        assert_eq!(viewed_indexes(&inspect(&disk).view().unwrap()), expected);
+        assert_eq!(LogView::open_segment(disk, &segments[1]).unwrap().corruptions().len(), 1);
+
+        let disk = intact.deep_clone();
+        disk.corrupt(&segments[2], |bytes| bytes[4096 + byte] ^= 1);
+        assert!(recover(&disk).1.torn_tail.is_some(), "no mark follows this block");
+    }
+}
+
+#[test]
+fn lost_write_shows_no_entries_of_a_deposed_leader() {
+    let disk = disk_with_covered_segments();
+    let first = inspect(&disk).view().unwrap().segments().nth(1).unwrap().before.index.0;
+    let old_entries = block_after(first, 0).iter().flat_map(encoded_entries).collect::<Vec<_>>();
+    disk.corrupt(&disk.files_with_extension("seg")[1], |bytes| {
+        bytes[4096..][..BLOCK_BYTES].copy_from_slice(&[vec![0; 64], old_entries.concat()].concat());
+    });
+    assert!(!viewed_indexes(&inspect(&disk).view().unwrap()).contains(&(first + 1)));
+}
+
+#[test]
 fn view_follows_a_running_node_through_reused_segments() {
     let mut node = Node::reusing(1);
     let inspector = inspect(&node.disk);

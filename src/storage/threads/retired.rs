@@ -4,6 +4,7 @@
 //! hold no descriptor or mapping meanwhile, and are the first to go when space is short.
 
 use std::collections::VecDeque;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Mutex, MutexGuard};
@@ -39,7 +40,7 @@ impl<D: Disk> SharedStorage<D> {
         let room_bytes = max_bytes.saturating_sub(self.retired_bytes());
         // Smaller files would make rotations more frequent for ever.
         let sizes = self.next_segment_bytes() / 2..=self.max_segment_bytes().min(room_bytes);
-        let capacity = if sizes.is_empty() { 0 } else { self.capacity_of(segment)? };
+        let capacity = if sizes.is_empty() { 0 } else { self.reusable_bytes(segment)? };
         if capacity <= FIRST_BLOCK_OFFSET || !sizes.contains(&capacity) {
             self.remove(segment)?;
             return self.sync_log_directory();
@@ -58,9 +59,11 @@ impl<D: Disk> SharedStorage<D> {
         Ok(())
     }
 
-    /// The usable length of a segment's file, which startup may have trimmed.
-    fn capacity_of(&self, path: &Path) -> Result<u64, StorageError> {
-        let length = self.disk.open(path, AccessMode::Read).and_then(|file| file.length());
+    /// The usable length of a segment's file, which startup may have trimmed. It is 0 if the file
+    /// must not be overwritten.
+    fn reusable_bytes(&self, path: &Path) -> Result<u64, StorageError> {
+        let file = self.disk.open(path, AccessMode::Read);
+        let length = file.and_then(|file| if file.is_reusable()? { file.length() } else { Ok(0) });
         let length = length.map_err(StorageError::disk("read the length of", path))?;
         Ok(length / FIRST_BLOCK_OFFSET * FIRST_BLOCK_OFFSET)
     }
@@ -79,16 +82,43 @@ impl<D: Disk> SharedStorage<D> {
             return Ok(None);
         };
         drop(retired);
-        let must_map = self.maps_all_appends.load(Ordering::Relaxed);
-        let file = self.disk.open(&old_path, AccessMode::Write);
-        let region = file.and_then(|file| file.map_for_reuse(capacity as usize, must_map));
-        let Some(region) = region.map_err(StorageError::disk("map", &old_path))? else {
-            self.remove(&old_path)?;
-            return self.sync_log_directory().map(|()| None);
-        };
         let path = self.new_temp_path(SPARE_PREFIX);
-        self.disk.rename(&old_path, &path).map_err(StorageError::disk("rename", &old_path))?;
-        Ok(Some(SpareSegment { path, region, capacity, is_reused: true, written_end: capacity }))
+        match self.map_as_spare(&old_path, &path, capacity) {
+            Ok(Some(region)) => {
+                let written_end = capacity;
+                return Ok(Some(SpareSegment {
+                    path,
+                    region,
+                    capacity,
+                    is_reused: true,
+                    written_end,
+                }));
+            }
+            Ok(None) => {}
+            Err(error)
+                if matches!(IoCause::of(&error), IoCause::NoSpace | IoCause::Unsupported) => {}
+            Err(error) => return Err(StorageError::disk("reuse", &old_path)(error)),
+        }
+        self.remove(&old_path)?;
+        self.sync_log_directory().map(|()| None)
+    }
+
+    /// Maps and renames a retired file, unless it must not be overwritten.
+    fn map_as_spare(
+        &self,
+        old_path: &Path,
+        path: &Path,
+        capacity: u64,
+    ) -> io::Result<Option<<D::File as DiskFile>::Region>> {
+        let file = self.disk.open(old_path, AccessMode::Write)?;
+        // Only this check counts, because the segment's name is gone, and nobody else can find it.
+        if !file.is_reusable()? {
+            return Ok(None);
+        }
+        let must_map = self.maps_all_appends.load(Ordering::Relaxed);
+        let region = file.map_for_reuse(capacity as usize, must_map)?;
+        self.disk.rename(old_path, path)?;
+        Ok(Some(region))
     }
 
     /// Removes as many retired files as `directory` lacks for `bytes` and the `MinFreeSpace`

@@ -13,7 +13,7 @@ use super::shared::SharedStorage;
 use crate::directory::layout::SPARE_PREFIX;
 use crate::directory::space::segment_bytes_for_log;
 use crate::log::segment::FIRST_BLOCK_OFFSET;
-use crate::{AccessMode, Disk, DiskFile, MappedRegion, StorageError, SyncMode};
+use crate::{AccessMode, Disk, DiskFile, IoCause, MappedRegion, StorageError, SyncMode};
 
 const SPARE_COUNT: usize = 2;
 
@@ -35,7 +35,7 @@ pub(crate) struct SpareSegment<D: Disk> {
     pub(crate) region: <D::File as DiskFile>::Region,
     pub(crate) capacity: u64,
     pub(crate) is_reused: bool,
-    /// The disk has written everything before this offset.
+    /// Nothing before this offset needs to be filled.
     pub(super) written_end: u64,
 }
 
@@ -67,9 +67,14 @@ impl<D: Disk> SpareSegment<D> {
     fn fill(&mut self, max_bytes: u64) -> Result<(), StorageError> {
         let length =
             max_bytes.next_multiple_of(FIRST_BLOCK_OFFSET).min(self.capacity - self.written_end);
-        let result = self.region.zero_fill(self.written_end as usize, length as usize);
-        result.map_err(StorageError::disk("fill", &self.path))?;
-        self.written_end += length;
+        match self.region.zero_fill(self.written_end as usize, length as usize) {
+            Ok(()) => self.written_end += length,
+            // A copy-on-write file system can be full despite the preallocation.
+            Err(error) if IoCause::of(&error) == IoCause::NoSpace => {
+                self.written_end = self.capacity
+            }
+            Err(error) => return Err(StorageError::disk("fill", &self.path)(error)),
+        }
         Ok(())
     }
 }

@@ -18,8 +18,8 @@ from sections.libraries import PEERS, RS_THREAD
 
 MEGABYTES_PER_S = 500
 SECONDS = 4
-# A node compacts after its second snapshot. After the fourth, its segments have their final size.
-SNAPSHOTS_BEFORE_REUSE = 4
+# A node compacts after its second snapshot. After the sixth, it has all the segments that it needs.
+SNAPSHOTS_BEFORE_REUSE = 6
 
 NEW = "raft, new"
 REUSED = "raft, reused"

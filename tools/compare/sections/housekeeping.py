@@ -54,7 +54,6 @@ class LoadedCluster:
         follower = (self.leader + 1) % NODES
         self.cluster.processes[follower].kill()
         self.write_snapshots(3)
-        self.cluster.settle()
         self.cluster.restart(follower)
         return self.p99_during(partial(time.sleep, POLL_S))
 

@@ -173,15 +173,13 @@ impl CapacityTracker {
     ) -> WritePacing {
         // Waiting helps only while space is being freed without further entries.
         let is_freeing_space = snapshots.is_writing() || log.is_freeing_space();
-        if is_freeing_space
-            && (snapshots.schedule().is_interval_at_limit()
-                || self.log_fills_volume(log, snapshots))
-        {
-            WritePacing::Block
-        } else if snapshots.log_delayed_until(consensus).is_some() {
-            WritePacing::Delay
-        } else {
-            WritePacing::Off
+        if is_freeing_space && snapshots.schedule().is_interval_at_limit() {
+            return WritePacing::Block;
+        }
+        match snapshots.log_delayed_until(consensus) {
+            None => WritePacing::Off,
+            Some(_) if self.log_fills_volume(log, snapshots) => WritePacing::Block,
+            Some(_) => WritePacing::Delay,
         }
     }
 

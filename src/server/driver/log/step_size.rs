@@ -6,11 +6,8 @@ use std::time::Duration;
 /// The largest step, which is also the size of every step while the log doesn't need the disk.
 pub(crate) const MAX_STEP_BYTES: u64 = 1 << 20;
 
-/// Below this size, a step takes hardly less time, because its flushes dominate.
+/// Below this size, a step takes hardly less time.
 const MIN_STEP_BYTES: u64 = 128 << 10;
-
-/// A step extends its file, so its flushes alone take as long as two syncs of the log.
-const SYNCS_PER_STEP: u32 = 3;
 
 /// On a fast disk, shorter steps would only cost CPU time.
 const MIN_STEP_TIME: Duration = Duration::from_millis(2);
@@ -29,11 +26,11 @@ impl StepSize {
         self.0
     }
 
-    /// Sizes the next step after one that took `elapsed`. `log_sync` is how long an undisturbed
-    /// sync of the log takes, or `None` if the steps needn't give way to the log.
-    pub(super) fn adapt(&mut self, elapsed: Duration, log_sync: Option<Duration>) {
-        let Some(log_sync) = log_sync else { return self.0 = MAX_STEP_BYTES };
-        let target = (log_sync * SYNCS_PER_STEP).max(MIN_STEP_TIME);
+    /// Sizes the next step after one that took `elapsed`. `target` is how long it should take, or
+    /// `None` if it needn't give way to the log.
+    pub(super) fn adapt(&mut self, elapsed: Duration, target: Option<Duration>) {
+        let Some(target) = target else { return self.0 = MAX_STEP_BYTES };
+        let target = target.max(MIN_STEP_TIME);
         // One quick step may have done little, such as opening a file.
         let scale = target.div_duration_f64(elapsed.max(target / 2));
         self.0 = ((self.0 as f64 * scale) as u64).clamp(MIN_STEP_BYTES, MAX_STEP_BYTES);
@@ -44,12 +41,12 @@ impl StepSize {
 mod tests {
     use super::*;
 
-    /// The size in KiB at which steps settle on a disk that needs two flushes for each.
+    /// The size in KiB at which steps settle on a disk where each first waits for a flush of the log.
     fn settled_kib(megabytes_per_second: u64, flush: Duration) -> u64 {
         let mut size = StepSize::default();
         for _ in 0..30 {
             let transfer = Duration::from_micros(size.bytes() / megabytes_per_second);
-            size.adapt(2 * flush + transfer, Some(flush));
+            size.adapt(flush + transfer, Some(2 * flush));
         }
         size.bytes() >> 10
     }

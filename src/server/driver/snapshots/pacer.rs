@@ -6,9 +6,10 @@
 //!
 //! | The log has used | The snapshot | The log |
 //! |---|---|---|
-//! | up to half of what it has earned | pauses after each step | is written |
-//! | more | doesn't pause | is written |
-//! | more than it has earned | doesn't pause | waits for the next steps |
+//! | up to half of what it has earned | takes short steps with pauses | is written |
+//! | up to three quarters | takes short steps | is written |
+//! | more | takes full steps | is written |
+//! | more than it has earned | takes full steps | waits for the next steps |
 //!
 //! One large write can put the log in debt for many steps. So entries wait only for a [short
 //! delay](crate::driver::log::WritePacing) before they are written anyway, and the remaining debt
@@ -137,6 +138,10 @@ impl SnapshotPacer {
 
     pub(super) fn can_pause_snapshot(&self) -> bool {
         self.credits().all(|credit| credit.used_bytes <= credit.earned_bytes / 2)
+    }
+
+    pub(super) fn can_take_short_steps(&self) -> bool {
+        self.credits().all(|credit| credit.used_bytes <= credit.earned_bytes / 4 * 3)
     }
 
     /// The time until which log writes are delayed, unless a step finishes first.

@@ -112,20 +112,22 @@ impl SnapshotManager {
         drained_source: Option<Box<dyn SnapshotSource>>,
         log_sync: Option<Duration>,
     ) {
-        // While clients are writing, the log thread gets most of the disk bandwidth, unless the log
-        // is growing too fast or an in-place load is waiting for this snapshot to finish.
-        let mut is_throttled = self.in_place_load.is_none();
+        // While clients are writing, the log thread gets most of the disk's time, unless the log is
+        // growing too fast or an in-place load is waiting for this snapshot to finish.
+        let mut log_sync = log_sync.filter(|_| self.in_place_load.is_none());
+        let mut may_pause = true;
         if let Some(pacer) = &mut self.schedule.pacer {
             pacer.on_step(outbox.now(), files.write_step_bytes());
             if drained_source.is_some() {
                 pacer.on_state_released();
             }
-            is_throttled &= pacer.can_pause_snapshot();
+            may_pause = pacer.can_pause_snapshot();
+            log_sync = log_sync.filter(|_| pacer.can_take_short_steps());
         }
         if let Some(drained_source) = drained_source {
             outbox.defer_drop(Box::new(drained_source));
         }
-        files.continue_writing(outbox.now(), log_sync.filter(|_| is_throttled));
+        files.continue_writing(outbox.now(), log_sync, may_pause);
         // For a custom state machine, the snapshot thread produces the data for the next step.
         self.continue_dump(outbox, files);
     }

@@ -62,7 +62,10 @@ impl<D: Disk> BlockReader<'_, D> {
         self.report_corruption(scan, last);
 
         let limit = next_block.map_or(self.window.length(), |next_block| next_block.offset);
-        self.add_intact_entries(start + BLOCK_HEADER_BYTES as u64..end, limit, corrupt_block)?;
+        // Among old bytes, only a block's header shows where it ends.
+        let search_end = if self.header.is_reused && corrupt_block.is_none() { limit } else { end };
+        let range = start + BLOCK_HEADER_BYTES as u64..search_end;
+        self.add_intact_entries(range, limit, corrupt_block)?;
         self.view.runs.break_run();
         if let Some(last) = block_last.filter(|last| *last > self.view.runs.last) {
             self.view.runs.set_last(last);
@@ -150,8 +153,12 @@ impl<D: Disk> BlockReader<'_, D> {
         let Ok(entry) = EntryRef::read(self.window.get(offset, length)?) else {
             return Ok(ProbeResult::Corrupt { index, end });
         };
-        self.view.clock_offsets.observe(&entry);
         let term = entry.id().term;
+        // Old bytes may hold a deposed leader's entries, with any index.
+        if self.header.is_reused && term < self.header.prev.term {
+            return Ok(ProbeResult::NoEntry);
+        }
+        self.view.clock_offsets.observe(&entry);
         let segment_index = self.view.segments.len() - 1;
         // The run ends before the next header, so the end of its block doesn't matter.
         self.add_run(EntryRun {

@@ -82,8 +82,8 @@ impl DiskFile for FaultyFile {
         Ok(FaultyRegion { disk: self.disk.clone(), file_index: self.file_index, length })
     }
 
-    fn map_for_reuse(&self, length: usize, _must_map: bool) -> io::Result<Option<FaultyRegion>> {
-        self.map(length).map(Some)
+    fn is_reusable(&self) -> io::Result<bool> {
+        Ok(true)
     }
 }
 

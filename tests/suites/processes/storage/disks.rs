@@ -15,11 +15,6 @@ use crate::load::Load;
 /// The default number of simulated power losses. Set `RAFT_POWER_CUTS=50` for more.
 const DEFAULT_POWER_LOSS_COUNT: u32 = 3;
 
-/// Gives each node its own file system.
-fn mount_volumes(cluster: &Cluster, size_mib: u64) -> Vec<TestVolume> {
-    cluster.ids().map(|id| TestVolume::mount(&cluster.data_directory(id), size_mib)).collect()
-}
-
 #[test]
 #[ignore = "needs root"]
 fn acknowledged_writes_survive_power_loss_on_all_nodes() {

@@ -20,7 +20,9 @@ fn is_reused(path: &PathBuf) -> bool {
 fn write_and_compact(cluster: &Cluster, round: usize) -> String {
     let value = format!("{round:010}").repeat(90_000);
     let mut client = cluster.client();
-    (0..5).for_each(|_| drop(client.put_until_acked("filler", &value)));
+    for _ in 0..5 {
+        client.put_until_acked("filler", &value);
+    }
     cluster.try_ctl("snapshot trigger");
     value
 }

@@ -282,8 +282,8 @@ impl DiskFile for SimulatedFile {
         Ok(SimulatedRegion { handle, len })
     }
 
-    fn map_for_reuse(&self, len: usize, _must_map: bool) -> io::Result<Option<SimulatedRegion>> {
-        self.map(len).map(Some)
+    fn is_reusable(&self) -> io::Result<bool> {
+        Ok(true)
     }
 }
 
