@@ -209,15 +209,14 @@ fn damaged_or_lost_sector_is_corruption() {
     for (path, blocks) in [(&segments[1], BLOCKS_PER_SEGMENT as usize), (&segments[2], 3)] {
         for start in (4096..4096 + blocks * BLOCK_BYTES).step_by(SECTOR_BYTES) {
             let sector = start..start + SECTOR_BYTES;
-            let damages: [&dyn Fn(&mut Vec<u8>); 4] = [
-                &|bytes| bytes[start] ^= 1,
-                &|bytes| bytes[start + 60] ^= 1,
-                &|bytes| bytes[sector.clone()].fill(0),
-                &|bytes| bytes[sector.clone()].copy_from_slice(&old_bytes[sector.clone()]),
-            ];
-            for damage in damages {
+            for damage in 0..4 {
                 let disk = intact.deep_clone();
-                disk.corrupt(path, damage);
+                disk.corrupt(path, |bytes| match damage {
+                    0 => bytes[start] ^= 1,
+                    1 => bytes[start + 60] ^= 1,
+                    2 => bytes[sector.clone()].fill(0),
+                    _ => bytes[sector.clone()].copy_from_slice(&old_bytes[sector.clone()]),
+                });
                 assert_eq!(inspect(&disk).verify().unwrap().verdict, Integrity::Corrupt, "{start}");
                 expect_corruption(&disk);
             }

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use raft_commands::redis::{Call, CallOutcome};
+use raft_commands::redis::{Call, CallOutcome, Reply, VOLUME_FULL};
 use raft_model::{EntryKind, EntryRef, Index, LogTime};
 use raft_state::kv::{Command, ExecutedCommand, Operation, UserCommand};
 
@@ -63,6 +63,7 @@ struct ReplayState {
     model: RedisModel,
     /// The highest executed sequence number of each session.
     last_seqs: BTreeMap<Vec<u8>, u64>,
+    may_lack_space: bool,
 }
 
 impl RedisBatchHistory {
@@ -75,10 +76,14 @@ impl RedisBatchHistory {
         self.observations.keys().next_back().copied().unwrap_or_default()
     }
 
-    /// Replays the committed entries, which must be in log order. The error describes the first
-    /// mismatch.
-    pub(crate) fn check<'a>(&self, log: impl Iterator<Item = EntryRef<'a>>) -> Result<(), String> {
-        let mut replay = ReplayState::default();
+    /// Replays the committed entries, which must be in log order. With `may_lack_space`, writes may
+    /// be rejected for a full volume. The error describes the first mismatch.
+    pub(crate) fn check<'a>(
+        &self,
+        log: impl Iterator<Item = EntryRef<'a>>,
+        may_lack_space: bool,
+    ) -> Result<(), String> {
+        let mut replay = ReplayState { may_lack_space, ..ReplayState::default() };
         let mut index = Index::ZERO;
         for entry in log {
             index = entry.id().index;
@@ -182,10 +187,20 @@ impl RedisBatchHistory {
         // The entry contains the response so that the session can cache it for retries.
         let cached = CallOutcome::decode_all(&Bytes::copy_from_slice(executed.response))
             .map_err(|error| format!("failed to decode the entry's response: {error}"))?;
-        let expected = execute_first_calls(&mut replay.model, calls, cached.len());
+        // A call that is rejected for lack of space must have no effect.
+        let expected = Vec::from_iter(calls.iter().take(cached.len().max(1)).enumerate().map(
+            |(position, call)| match cached.get(position) {
+                Some(outcome) if replay.may_lack_space && is_volume_full(outcome) => outcome.clone(),
+                _ => replay.model.execute_call(call),
+            },
+        ));
         check_outcomes_equal("the cached response", &cached, &expected)?;
         Ok(Some((id, expected)))
     }
+}
+
+fn is_volume_full(outcome: &CallOutcome) -> bool {
+    matches!(outcome, CallOutcome::Reply(Reply::Error(text)) if text == VOLUME_FULL)
 }
 
 /// Runs the first `count` calls on the model, but at least one, so that a response without outcomes

@@ -1,6 +1,6 @@
-//! The fault `Interruptions`: crashes at moments that random crashes rarely hit. They tear a
-//! write, or closely follow a truncation or reset of the log, so that the next start finds the files
-//! in a rare state.
+//! Crashes at moments that random crashes rarely hit, so that the next start finds the files in a
+//! rare state. With `Interruptions`, they closely follow a truncation or reset of the log. With
+//! `PowerCuts`, they tear a write.
 
 use raft_storage::{FileReport, LogWork, StorageError};
 
@@ -15,7 +15,7 @@ const MAX_RESET_NANOS: u64 = 10_000_000;
 const RECONNECT_NANOS: u64 = 1_000_000_000;
 
 /// A write is only worth tearing if it has several sectors.
-const MIN_TORN_BYTES: usize = 1024;
+const MIN_TORN_BYTES: usize = 512;
 const NANOS_BEFORE_SYNC_ENDS: u64 = 1000;
 
 impl Simulation {
@@ -46,13 +46,13 @@ impl Simulation {
         self.maybe_kill_within(host_id, at, self.faults.election_timeout);
     }
 
-    /// Called for a write of entries whose sync finishes at `finished_at`. Now and then, the power
-    /// fails just before that.
+    /// Called for a write of entries whose sync finishes at `finished_at`. In a reused segment, the
+    /// power now and then fails just before that.
     pub(crate) fn maybe_tear_write(&mut self, host_id: usize, bytes: usize, finished_at: u64) {
         if bytes > MIN_TORN_BYTES
-            && self.is_fault_active(Fault::Interruptions)
+            && self.hosts[host_id].process.has_reused_segment
             && self.is_fault_active(Fault::PowerCuts)
-            && Random::stream(self.now, "torn writes").permille(3)
+            && Random::stream(self.now, "torn writes").permille(100)
         {
             let at = finished_at.saturating_sub(NANOS_BEFORE_SYNC_ENDS).max(self.now);
             self.schedule_kill(host_id, at, CrashKind::PowerLoss);

@@ -176,7 +176,7 @@ impl Simulation {
             return Ok(());
         }
         record_final_state(state, &mut self.history.redis_batches)?;
-        self.history.redis_batches.check(self.committed_entries())?;
+        self.history.redis_batches.check(self.committed_entries(), self.may_lack_space())?;
         if self.scenario.has_fault(Fault::Etcd) {
             self.check_etcd_history(&self.history.redis_batches.etcd)
         } else {
@@ -189,10 +189,14 @@ impl Simulation {
     fn check_etcd_history(&self, history: &EtcdHistory) -> Result<(), CheckError> {
         let driver = self.leader_host().and_then(|leader| self.hosts[leader].driver());
         let driver = driver.expect("the cluster has a leader at the end of a simulation");
-        let mut host_ids = 0..self.hosts.len();
-        let may_lack_space = host_ids.any(|host_id| has_small_disk(&self.scenario, host_id));
         let bootstrap = driver.bootstrap_entry().batch();
-        history.check(bootstrap.iter().chain(self.committed_entries()), may_lack_space)
+        history.check(bootstrap.iter().chain(self.committed_entries()), self.may_lack_space())
+    }
+
+    /// Whether a leader's volume may have been too small for more data.
+    #[cfg(feature = "store")]
+    fn may_lack_space(&self) -> bool {
+        (0..self.hosts.len()).any(|host_id| has_small_disk(&self.scenario, host_id))
     }
 }
 
@@ -221,7 +225,7 @@ mod tests {
         let violation_after = |mutate: &dyn Fn(&mut RedisBatchHistory)| {
             let mut batches = sim.history.redis_batches.clone();
             mutate(&mut batches);
-            batches.check(sim.committed_entries()).unwrap_err()
+            batches.check(sim.committed_entries(), false).unwrap_err()
         };
         let commit_index = sim.checker.commit_index();
         let uncommitted = violation_after(&|batches| {

@@ -131,6 +131,8 @@ pub(crate) struct ProcessState {
     pub(crate) data_directory: Option<DataDirectory>,
     /// Whether the process is a member of a cluster.
     pub(crate) is_member: bool,
+    /// Whether the process appends to a reused segment.
+    pub(crate) has_reused_segment: bool,
     /// The last log index at the time when the process became a member.
     pub(crate) last_index_at_start: Index,
     /// When the delay that was injected into the replay's first read ends. `None` until that read.

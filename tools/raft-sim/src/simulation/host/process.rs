@@ -455,8 +455,9 @@ impl Simulation {
 
     /// Checks that a node which may still be downgraded hasn't begun a reused segment.
     fn check_segment_reuse(&mut self, host_id: usize) {
-        let host = &self.hosts[host_id];
-        if host.disk.read_reused_segment(self.now).is_none() {
+        let host = &mut self.hosts[host_id];
+        host.process.has_reused_segment = host.disk.read_reused_segment(self.now).is_some();
+        if !host.process.has_reused_segment {
             return;
         }
         recorder::mark("world", "segment reused");
