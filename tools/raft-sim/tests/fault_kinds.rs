@@ -251,9 +251,9 @@ fn empty_nodes_join_automatically() {
 fn write_window_keeps_up_with_fixed_ones() {
     let overrides =
         ScenarioOverrides { faults: Some(vec![Fault::Flows]), ..ScenarioOverrides::default() };
-    // Mixed lanes, slow syncs, some slow syncs among fast ones, a custom state machine, and a slow
-    // transfer.
-    for seed in [97, 28, 87, 247, 20] {
+    // Mixed lanes, slow syncs, some slow syncs among fast ones, a custom state machine, a slow
+    // transfer, and slow syncs of which the first window holds one write.
+    for seed in [97, 28, 87, 247, 20, 9036] {
         let scenario = Scenario::generate(seed, &overrides);
         let report = run(&scenario, false);
         assert!(report.violation.is_none(), "seed {seed}: {scenario}: {:?}", report.violation);

@@ -46,6 +46,9 @@ const SHORT_PERIOD: Duration = Duration::from_secs(1);
 /// In a backlog of fewer writes than this, a part of one write matters for the rate.
 const FEW_WRITES: u64 = 8;
 
+/// A disk is assumed to write at least this many bytes a second.
+const MIN_DISK_RATE: u64 = 1 << 20;
+
 const SECOND: Duration = Duration::from_secs(1);
 
 /// What the window has observed about a write that was just applied.
@@ -93,6 +96,8 @@ pub(super) struct Sizer {
     /// The latest measurements of the base latency, each with its backlog. The lowest counts, since
     /// one may have met a slow sync.
     base_samples: [Option<(Duration, Load)>; 3],
+    /// The part of the latest base latency that the leader spent on a sync, and not on a transfer.
+    base_sync: Duration,
 }
 
 impl Sizer {
@@ -105,6 +110,7 @@ impl Sizer {
             min_entries: entries,
             periods: Default::default(),
             base_samples: Default::default(),
+            base_sync: Duration::ZERO,
         }
     }
 
@@ -154,8 +160,16 @@ impl Sizer {
         }
     }
 
-    /// Records a measurement of the base latency. Returns whether another one should confirm it.
-    pub(super) fn on_base_latency(&mut self, latency: Duration, backlog: Load) -> bool {
+    /// Records a measurement of the base latency, of which the leader's own disk took `disk_time`.
+    /// Returns whether another one should confirm it.
+    pub(super) fn on_base_latency(
+        &mut self,
+        latency: Duration,
+        disk_time: Duration,
+        backlog: Load,
+    ) -> bool {
+        let transfer_time = SECOND.mul_f64(backlog.bytes as f64 / MIN_DISK_RATE as f64);
+        self.base_sync = disk_time.saturating_sub(transfer_time);
         self.base_samples.rotate_right(1);
         self.base_samples[0] = Some((latency, backlog));
         self.target = self.target_latency();
@@ -175,8 +189,9 @@ impl Sizer {
 
     fn target_latency(&self) -> Duration {
         let ((base, backlog), jitter) = (self.base_sample(), self.peaks().jitter);
-        // What a round trip and a sync take, whatever the size of the write.
-        let fixed = base.saturating_sub(self.drain_time(backlog));
+        // What a round trip and a sync take, whatever the size of the write. If the window holds only
+        // one write, its rate seems to explain all of that.
+        let fixed = base.saturating_sub(self.drain_time(backlog)).max(self.base_sync.min(base));
         let for_base = (QUEUEING_DELAY + base + SYNCS_PER_TARGET * fixed)
             .min(MAX_TARGET_FOR_BASE)
             .min(MAX_LATENCY.saturating_sub(jitter));

@@ -331,7 +331,8 @@ impl Window {
 
     fn finish_probe(&mut self, now: Time, group: &WriteGroup) {
         let latency = now.since(group.stages.appended_at);
-        let needs_confirmation = self.sizer.on_base_latency(latency, group.backlog);
+        let disk_time = group.stages.durable_at.unwrap_or(now).since(group.stages.appended_at);
+        let needs_confirmation = self.sizer.on_base_latency(latency, disk_time, group.backlog);
         self.next_probe_at = match self.sizer.target {
             _ if needs_confirmation => now,
             // Such a target must not long outlive its cause.

@@ -190,7 +190,9 @@ impl RedisBatchHistory {
         // A call that is rejected for lack of space must have no effect.
         let expected = Vec::from_iter(calls.iter().take(cached.len().max(1)).enumerate().map(
             |(position, call)| match cached.get(position) {
-                Some(outcome) if replay.may_lack_space && is_volume_full(outcome) => outcome.clone(),
+                Some(outcome) if replay.may_lack_space && is_volume_full(outcome) => {
+                    outcome.clone()
+                }
                 _ => replay.model.execute_call(call),
             },
         ));
