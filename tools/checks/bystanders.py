@@ -16,7 +16,16 @@ sys.path.append(str(Path(__file__).resolve().parents[2] / "examples"))
 import grpc_client
 from clusters import RaftCluster
 from processes import TIMEOUT_S, clean_environment
-from writers import EtcdReader, EtcdWriter, Outcomes, RedisReader, RedisWriter, Rejected, ScriptWriter, Writer
+from writers import (
+    EtcdReader,
+    EtcdWriter,
+    Outcomes,
+    RedisReader,
+    RedisWriter,
+    Rejected,
+    ScriptWriter,
+    Writer,
+)
 
 from client import Client
 

@@ -6,7 +6,14 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 
-from clusters import NODES, Cluster, EtcdCluster, PeerCluster, RaftCluster, SecuredCluster
+from clusters import (
+    NODES,
+    Cluster,
+    EtcdCluster,
+    PeerCluster,
+    RaftCluster,
+    SecuredCluster,
+)
 from cycles import MAX_LOAD_S, measure_cycles, measure_disk
 from disks import emulated_disks
 from loads import KEYS, etcd_load
