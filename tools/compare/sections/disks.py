@@ -109,7 +109,7 @@ def measure_loads(options: Options, system: str, titles: list[str]) -> Metrics:
     """Runs loads on one cluster. The result has each metric as `TITLE.METRIC`."""
     is_secured = LOADS[titles[0]].is_production
     is_aged = system in (REUSED, MAPPING, BASELINE)
-    metrics = {}
+    metrics: Metrics = {}
     with start_cluster(options, system, is_secured) as cluster:
         if isinstance(cluster, SecuredCluster):
             cluster.add_user("bench")
