@@ -91,7 +91,9 @@ impl Disk for RealDisk {
                 let flags = OFlags::DIRECT.bits().cast_signed();
                 match options.clone().custom_flags(flags).open(path) {
                     Ok(file) => {
-                        return Ok(RealFile { direct: Some(DirectReader::new(&file)?), file });
+                        let file = RealFile { direct: Some(DirectReader::new(&file)?), file };
+                        // ext4 may ignore the flag, for example with `data=journal`.
+                        return file.drop_cache().map(|()| file);
                     }
                     // Not every file system supports `O_DIRECT`. In that case, dropping the page
                     // cache has to suffice.
@@ -183,7 +185,8 @@ impl DiskFile for RealFile {
                 self.sync()?;
                 self.drop_cache()
             }
-            result => result,
+            // If the file system has ignored the flag, this at least starts the writeback.
+            result => result.and_then(|()| self.drop_cache()),
         }
     }
 
@@ -232,7 +235,7 @@ impl DiskFile for RealFile {
 
     fn prevent_reuse(&self) {
         // A node holds the lock for an instant. Where locks don't work, it reuses nothing.
-        let _ = retry_while_locked(|| self.file.try_lock_shared());
+        let _ = self.file.lock_shared();
     }
 }
 

@@ -8,7 +8,7 @@
 
 use std::ops::{Range, RangeInclusive};
 
-use raft_model::{ENTRY_HEADER_BYTES, EntryRef, Index};
+use raft_model::{ENTRY_HEADER_BYTES, EntryRef, Index, Term};
 
 use super::blocks::BlockReader;
 use super::runs::EntryRun;
@@ -104,6 +104,9 @@ impl<D: Disk> BlockReader<'_, D> {
         let mut offset = range.start;
         let mut intact_end = offset;
         let mut checksum_failures = 0;
+        // Old bytes may hold a deposed leader's entries, with any index.
+        let prev = block.map_or(self.header.prev, |block| block.prev);
+        let min_term = if self.header.is_reused { prev.term } else { Term::ZERO };
         while offset < range.end && checksum_failures < MAX_CHECKSUM_FAILURES {
             let expected_index = self.view.runs.last.next();
             // Only the first entry of a block can replace others.
@@ -111,9 +114,8 @@ impl<D: Disk> BlockReader<'_, D> {
                 if offset == range.start { self.view.base().index.next() } else { expected_index };
             // Each entry in the skipped bytes has at least a header, which bounds the next index.
             let max_skipped_entries = (offset - intact_end) / ENTRY_HEADER_BYTES as u64;
-            match self
-                .try_add_entry(offset..limit, min_index..=expected_index + max_skipped_entries)?
-            {
+            let indexes = min_index..=expected_index + max_skipped_entries;
+            match self.try_add_entry(offset..limit, indexes, min_term)? {
                 ProbeResult::Intact { end } => {
                     offset = end;
                     intact_end = end;
@@ -138,11 +140,12 @@ impl<D: Disk> BlockReader<'_, D> {
         Ok(())
     }
 
-    /// Adds the entry at the start of `range` if it is intact and its index is in `indexes`.
+    /// Adds the entry at the start of `range` if it is intact, and its index and term are possible.
     fn try_add_entry(
         &mut self,
         range: Range<u64>,
         indexes: RangeInclusive<Index>,
+        min_term: Term,
     ) -> Result<ProbeResult, StorageError> {
         let offset = range.start;
         let Some((length, index)) = self.peek(offset)? else { return Ok(ProbeResult::NoEntry) };
@@ -154,8 +157,7 @@ impl<D: Disk> BlockReader<'_, D> {
             return Ok(ProbeResult::Corrupt { index, end });
         };
         let term = entry.id().term;
-        // Old bytes may hold a deposed leader's entries, with any index.
-        if self.header.is_reused && term < self.header.prev.term {
+        if term < min_term {
             return Ok(ProbeResult::NoEntry);
         }
         self.view.clock_offsets.observe(&entry);
