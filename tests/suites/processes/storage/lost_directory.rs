@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use raft_test_cluster::harness::{Cluster, ClusterSpec, copy_directory, data_files};
+use raft_test_cluster::harness::{Cluster, ClusterSpec, copy_directory, data_files, wait_until};
 
 /// Applies `modify` to the data directory of a running node. The node must exit with an error that
 /// mentions `file`.
@@ -15,6 +15,8 @@ fn assert_exits_after(file: &str, modify: impl FnOnce(&Cluster, &Path)) {
     cluster.node(1).shut_down();
     cluster.start_node(1);
     cluster.client().put_until_acked("greeting", "hello again");
+    // If the node is just creating a file, it notices the loss as a disk error instead.
+    wait_until("both spare segments", || data_files(&cluster, 1, "log", "tmp").len() == 2);
     let directory = cluster.data_directory(1);
     modify(&cluster, &directory);
     let reason = format!("{} was deleted, moved or replaced", directory.join(file).display());
