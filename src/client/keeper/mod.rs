@@ -2,14 +2,14 @@
 //! session of its own, renews that session, follows the lock's queue, and closes the session in
 //! the end.
 //!
-//! Calls only hold [handles](handles), so a call can be cancelled at any point: dropping its handle
+//! Calls only hold handles, so a call can be cancelled at any point: dropping its handle
 //! tells the keeper to remove whatever the call may have written, however long that takes.
 //!
 //! The work is divided into two [lanes](Lane), each with one connection, for any number of keys:
 //!
-//! - [`keys`] writes, renews and closes. [`key`] has the steps of one key.
-//! - [`waiters`] reads and watches the queues, so that renewals never wait behind a long scan.
-//!   [`queue_reader`] has the steps for one queue.
+//! - `keys` writes, renews and closes. `key` has the steps of one key.
+//! - `waiters` reads and watches the queues, so that renewals never wait behind a long scan.
+//!   `queue_reader` has the steps for one queue.
 //!
 //! The async client runs the lanes as tasks, the blocking one on threads, and the simulator in its
 //! event loop.
