@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from clusters import Build, RaftCluster, free_ports
+from disks import DiskActivity
 from memory_limit import memory_limit
 from processes import anonymous_bytes
 
@@ -17,29 +18,6 @@ POLL_S = 0.02
 # The last bytes of a snapshot's file begin with this.
 FOOT_MAGIC = b"RAFTFOOT"
 FOOT_BYTES = 64
-
-
-@dataclass(frozen=True)
-class DiskActivity:
-    read_bytes: int = 0
-    written_bytes: int = 0
-    busy_s: float = 0
-
-    @staticmethod
-    def of(path: Path) -> "DiskActivity":
-        """The totals of the block device that holds `path`; zeros if there is no single one."""
-        device = path.stat().st_dev
-        with suppress(FileNotFoundError):
-            fields = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat").read_text().split()
-            return DiskActivity(int(fields[2]) * 512, int(fields[6]) * 512, int(fields[9]) / 1000)
-        return DiskActivity()
-
-    def since(self, earlier: "DiskActivity") -> "DiskActivity":
-        return DiskActivity(
-            self.read_bytes - earlier.read_bytes,
-            self.written_bytes - earlier.written_bytes,
-            self.busy_s - earlier.busy_s,
-        )
 
 
 @dataclass(frozen=True)

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from clusters import Cluster, RaftCluster
+from disks import DiskActivity
 from options import Options
 from processes import TIMEOUT_S, clean_environment
 from results import Metrics
@@ -32,20 +33,20 @@ class DiskSample:
     """The counters of the leader's emulated disk."""
 
     time_s: float
-    written_bytes: int
-    flushes: int
+    activity: DiskActivity
     # The leader's writes to its log. Other systems don't report them.
     syncs: int | None
 
     @staticmethod
     def take(cluster: Cluster, leader: int) -> "DiskSample":
         syncs = node_status(cluster, leader)["writes"] if isinstance(cluster, RaftCluster) else None
-        return DiskSample(time.monotonic(), *cluster.disks[leader].counters(), syncs)
+        return DiskSample(time.monotonic(), DiskActivity.of(cluster.disks[leader].directory), syncs)
 
     def since(self, first: "DiskSample") -> Metrics:
-        metrics = {"disk_bytes_per_s": (self.written_bytes - first.written_bytes) / (self.time_s - first.time_s)}
+        activity = self.activity.since(first.activity)
+        metrics = {"disk_bytes_per_s": activity.written_bytes / (self.time_s - first.time_s)}
         if self.syncs is not None and first.syncs is not None:
-            metrics["flushes"] = (self.flushes - first.flushes) / (self.syncs - first.syncs)
+            metrics["flushes"] = activity.flushes / (self.syncs - first.syncs)
         return metrics
 
 

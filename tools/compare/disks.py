@@ -4,7 +4,7 @@ import os
 import subprocess
 import tempfile
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
@@ -22,11 +22,30 @@ FLUSH_US = 1000
 class Disk:
     directory: Path
 
-    def counters(self) -> tuple[int, int]:
-        """Returns the bytes written and the flushes so far."""
-        device = self.directory.stat().st_dev
-        fields = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat").read_text().split()
-        return int(fields[6]) * 512, int(fields[15])
+
+@dataclass(frozen=True)
+class DiskActivity:
+    read_bytes: int = 0
+    written_bytes: int = 0
+    busy_s: float = 0
+    flushes: int = 0
+
+    @staticmethod
+    def of(path: Path) -> "DiskActivity":
+        """The totals of the block device that holds `path`; zeros if there is no single one."""
+        device = path.stat().st_dev
+        with suppress(FileNotFoundError):
+            fields = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat").read_text().split()
+            return DiskActivity(int(fields[2]) * 512, int(fields[6]) * 512, int(fields[9]) / 1000, int(fields[15]))
+        return DiskActivity()
+
+    def since(self, earlier: "DiskActivity") -> "DiskActivity":
+        return DiskActivity(
+            self.read_bytes - earlier.read_bytes,
+            self.written_bytes - earlier.written_bytes,
+            self.busy_s - earlier.busy_s,
+            self.flushes - earlier.flushes,
+        )
 
 
 @cache

@@ -11,6 +11,7 @@
 //!   even if a later sync succeeds.
 //! - A process exit loses no writes, but the page cache may then hold data that isn't on disk.
 
+pub(super) mod durable;
 pub(super) mod file_system;
 pub(super) mod io_cause;
 pub(super) mod mapping;
@@ -92,9 +93,7 @@ pub trait DiskFile: fmt::Debug + Send + Sync + 'static {
     /// Like [`DiskFile::write_at`], but waits until the device has the bytes, and leaves nothing in
     /// the page cache. It may skip the flush, so it doesn't make them durable.
     fn write_through(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.write_at(offset, bytes)?;
-        self.sync()?;
-        self.drop_cache()
+        write_and_evict(self, offset, bytes)
     }
 
     /// Extends the file to `length` bytes of zeros and reserves the space for them on the disk, so
@@ -170,6 +169,13 @@ pub trait MappedRegion: fmt::Debug + Send + 'static {
     /// Makes the `length` bytes at `offset` durable, along with the metadata needed to read them
     /// back.
     fn sync(&self, offset: usize, length: usize) -> io::Result<()>;
+}
+
+/// [`DiskFile::write_through`] by way of the page cache.
+fn write_and_evict(file: &(impl DiskFile + ?Sized), offset: u64, bytes: &[u8]) -> io::Result<()> {
+    file.write_at(offset, bytes)?;
+    file.sync()?;
+    file.drop_cache()
 }
 
 /// Maps a `NotFound` error to `Ok(None)`.

@@ -10,10 +10,10 @@ use std::time::Duration;
 use rustix::fs::{Advice, OFlags, fcntl_getfl, fcntl_setfl};
 use rustix::io::{pread, retry_on_intr};
 
-use super::ignore_not_found;
 use super::mapping::FileMapping;
 use super::preallocation::reserve_for_overwrite;
 use super::sync::{sync_all, sync_data};
+use super::{ignore_not_found, write_and_evict};
 use crate::{AccessMode, Disk, DiskFile, FileSystemType, IoCause, NoFreeInodesError, preallocate};
 
 /// The host's file system.
@@ -181,9 +181,7 @@ impl DiskFile for RealFile {
         match write_direct(&self.file, offset, bytes) {
             // The file system lacks `O_DIRECT`, or these aren't whole sectors.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
-                self.write_at(offset, bytes)?;
-                self.sync()?;
-                self.drop_cache()
+                write_and_evict(self, offset, bytes)
             }
             // If the file system has ignored the flag, this at least starts the writeback.
             result => result.and_then(|()| self.drop_cache()),

@@ -225,14 +225,14 @@ impl<D: Disk> LockedDirectory<D> {
 
     /// Backs up the files that will be modified, and saves the plan.
     fn back_up_files(&self, plan: &EpochPlan) -> Result<(), StorageError> {
-        let (disk, root) = (&self.disk, &self.layout.root);
+        let disk = &self.disk;
         for path in [&self.layout.identity, &self.layout.hard_state] {
             // Overwrite any existing backup, because the node may have voted since that attempt. An
             // attempt that was just interrupted has only raised the term.
             let copy = DirectoryLayout::epoch_backup_path(path, plan.from);
-            replace_file(disk, root, &copy, &read_file(disk, path)?)?;
+            replace_file(disk, &copy, &read_file(disk, path)?)?;
         }
-        replace_file(disk, root, &self.layout.recovery_plan(plan.to), &plan.record)
+        replace_file(disk, &self.layout.recovery_plan(plan.to), &plan.record)
     }
 }
 

@@ -9,6 +9,7 @@ use raft_model::{Batch, LogId, TermRun};
 use super::block::{BLOCK_HEADER_BYTES, BlockHeader, EntryDigest};
 use super::map::{BlockLocation, EXTENT_BYTES, Extent, ExtentBuilder, LogMap};
 use super::segment::{FIRST_BLOCK_OFFSET, SegmentHeader, SegmentSpec};
+use crate::disk::durable::rename_durably;
 use crate::startup::log_recovery::ScannedSegment;
 use crate::threads::shared::SharedStorage;
 use crate::threads::spares::SpareSegment;
@@ -104,13 +105,7 @@ impl<D: Disk> OpenSegment<D> {
             None => None,
         };
         segment.sync(shared)?;
-        let log_dir = &shared.layout.log;
-        shared
-            .disk
-            .rename(&spare.path, &path)
-            .map_err(StorageError::disk("rename", &spare.path))?;
-        // A rename is durable only after a sync of the directory.
-        shared.disk.sync_directory(log_dir).map_err(StorageError::disk("sync", log_dir))?;
+        rename_durably(&shared.disk, &spare.path, &path)?;
         Ok((segment, block))
     }
 

@@ -13,12 +13,7 @@ pub const FILE_NAME: &str = "empty-hash";
 const HEX_DIGITS: usize = 32;
 
 pub fn write<D: Disk>(disk: &D, directory: &Path, hash: u128) -> Result<(), StorageError> {
-    replace_file(
-        disk,
-        directory,
-        &directory.join(FILE_NAME),
-        format!("{hash:0HEX_DIGITS$x}").as_bytes(),
-    )
+    replace_file(disk, &directory.join(FILE_NAME), format!("{hash:0HEX_DIGITS$x}").as_bytes())
 }
 
 /// Reads the hash. Returns `None` if the file is missing or doesn't contain a hash.

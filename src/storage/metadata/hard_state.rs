@@ -268,7 +268,7 @@ pub(crate) fn create<D: Disk>(
     for offset in COPY_OFFSETS {
         contents[offset..offset + PAGE_BYTES].copy_from_slice(&record.encode());
     }
-    replace_file(disk, &layout.root, &layout.hard_state, &contents)
+    replace_file(disk, &layout.hard_state, &contents)
 }
 
 /// The open file and its current contents.

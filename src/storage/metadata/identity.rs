@@ -5,6 +5,7 @@ use std::path::Path;
 use raft_model::{BootstrapEntry, ByteReader, ClusterId, Epoch, Incarnation, NodeId, PutBytes};
 
 use crate::directory::layout::DirectoryLayout;
+use crate::disk::durable::rename_durably;
 use crate::disk::ignore_not_found;
 use crate::disk::page::{PAGE_BYTES, PageError, PageKind};
 use crate::{AccessMode, Disk, DiskFile, StorageError};
@@ -127,13 +128,12 @@ pub(crate) fn write<D: Disk>(
     layout: &DirectoryLayout,
     identity: &DirectoryIdentity,
 ) -> Result<(), StorageError> {
-    replace_file(disk, &layout.root, &layout.identity, &identity.encode())
+    replace_file(disk, &layout.identity, &identity.encode())
 }
 
-/// Atomically and durably replaces the file at `path`, which must be in `directory`.
+/// Atomically and durably replaces the file at `path`.
 pub(crate) fn replace_file<D: Disk>(
     disk: &D,
-    directory: &Path,
     path: &Path,
     contents: &[u8],
 ) -> Result<(), StorageError> {
@@ -144,6 +144,5 @@ pub(crate) fn replace_file<D: Disk>(
     file.allocate(bytes).map_err(map_error("reserve space for"))?;
     file.write_at(0, contents).map_err(StorageError::disk("write", &temp_path))?;
     file.sync().map_err(StorageError::disk("sync", &temp_path))?;
-    disk.rename(&temp_path, path).map_err(StorageError::disk("rename", &temp_path))?;
-    disk.sync_directory(directory).map_err(StorageError::disk("sync", directory))
+    rename_durably(disk, &temp_path, path)
 }

@@ -1,6 +1,7 @@
 //! Saves a best-effort backup of a corrupt segment before it is replaced.
 
 use crate::directory::layout::DirectoryLayout;
+use crate::disk::durable::rename_durably;
 use crate::{AccessMode, Disk, DiskFile, StorageError};
 
 const COPY_BUFFER_BYTES: u64 = 1 << 20;
@@ -37,8 +38,7 @@ pub(super) fn back_up_segment<D: Disk>(
         offset = end;
     }
     file.sync().map_err(StorageError::disk("sync", &temp_path))?;
-    disk.rename(&temp_path, &path).map_err(StorageError::disk("rename", &temp_path))?;
-    disk.sync_directory(&layout.log).map_err(StorageError::disk("sync", &layout.log))?;
+    rename_durably(disk, &temp_path, &path)?;
     Ok(backup_name)
 }
 

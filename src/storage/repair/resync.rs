@@ -9,6 +9,7 @@ use raft_model::{Batch, HardState, LogId, SnapshotId, Term};
 use super::segment_writer::SegmentWriter;
 use super::{LogRepair, RepairReport, backup};
 use crate::directory::layout::{DirectoryLayout, parse_segment_name};
+use crate::disk::durable::rename_durably;
 use crate::log::segment::{SegmentHeader, SegmentSpec};
 use crate::metadata::hard_state::HardStateFile;
 use crate::{AccessMode, DirectoryIdentity, Disk, DiskFile, SnapshotFile, StorageError, snapshot};
@@ -90,9 +91,7 @@ impl<D: Disk> LogRepair<D> {
             Ok(_) => return Ok(Err("the leader sent another snapshot".to_owned())),
             Err(error) => return Ok(Err(error.to_string())),
         }
-        self.disk.rename(&temp_path, &path).map_err(StorageError::disk("rename", &temp_path))?;
-        let snapshots = &self.layout.snapshots;
-        self.disk.sync_directory(snapshots).map_err(StorageError::disk("sync", snapshots))?;
+        rename_durably(&self.disk, &temp_path, &path)?;
         Ok(Ok(()))
     }
 

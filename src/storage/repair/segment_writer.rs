@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use raft_model::LogId;
 
 use crate::directory::layout::DirectoryLayout;
+use crate::disk::durable::rename_durably;
 use crate::log::block::BlockHeader;
 use crate::log::scan::{ReadWindow, scan_segment};
 use crate::log::segment::{FIRST_BLOCK_OFFSET, SegmentHeader};
@@ -132,9 +133,6 @@ pub(super) struct VerifiedSegment<D: Disk> {
 impl<D: Disk> VerifiedSegment<D> {
     /// Gives the segment its final name, durably. An existing file of that name is replaced.
     pub(super) fn publish(self, layout: &DirectoryLayout) -> Result<(), StorageError> {
-        let path = layout.log.join(self.header.file_name());
-        self.disk.rename(&self.path, &path).map_err(StorageError::disk("rename", &self.path))?;
-        let log_dir = &layout.log;
-        self.disk.sync_directory(log_dir).map_err(StorageError::disk("sync", log_dir))
+        rename_durably(&self.disk, &self.path, &layout.log.join(self.header.file_name()))
     }
 }

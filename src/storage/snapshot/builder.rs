@@ -10,6 +10,7 @@ use super::format::SnapshotHeader;
 use super::reader::{SnapshotFile, SnapshotReader};
 use super::{SnapshotFileError, SnapshotSource};
 use crate::directory::layout::DirectoryLayout;
+use crate::disk::durable::sync_parent;
 use crate::threads::shared::SharedStorage;
 use crate::{AccessMode, Disk, DiskFile, StorageError};
 
@@ -239,7 +240,6 @@ impl<D: Disk> SnapshotBuilder<D> {
         let map_error =
             StorageError::disk_or_no_space("rename", &self.temp_path, self.written_bytes);
         shared.disk.rename(&self.temp_path, &self.path).map_err(map_error)?;
-        let directory = &shared.layout.snapshots;
-        shared.disk.sync_directory(directory).map_err(StorageError::disk("sync", directory))
+        sync_parent(&shared.disk, &self.path)
     }
 }

@@ -7,6 +7,7 @@ use raft_model::LogId;
 
 use super::list;
 use crate::directory::layout::{CORRUPT_SUFFIX, DirectoryLayout, snapshot_name};
+use crate::disk::durable::rename_durably;
 use crate::disk::ignore_not_found;
 use crate::{AccessMode, Disk, StorageError};
 
@@ -32,8 +33,6 @@ pub(super) fn quarantine_snapshot<D: Disk>(
     layout: &DirectoryLayout,
     last: LogId,
 ) -> Result<(), StorageError> {
-    let directory = &layout.snapshots;
-    let (from, to) = (layout.snapshot(last), directory.join(snapshot_name(last, CORRUPT_SUFFIX)));
-    disk.rename(&from, &to).map_err(StorageError::disk("rename", &from))?;
-    disk.sync_directory(directory).map_err(StorageError::disk("sync", directory))
+    let corrupt_path = layout.snapshots.join(snapshot_name(last, CORRUPT_SUFFIX));
+    rename_durably(disk, &layout.snapshot(last), &corrupt_path)
 }

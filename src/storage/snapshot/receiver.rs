@@ -12,6 +12,7 @@ use super::format::{
 };
 use super::reader::{read_exact_at, read_header};
 use crate::directory::layout::DirectoryLayout;
+use crate::disk::durable::{remove_durably, sync_parent};
 use crate::disk::ignore_not_found;
 use crate::disk::page::{PAGE_BYTES, PageError, PageKind, read_counter};
 use crate::threads::shared::SharedStorage;
@@ -222,8 +223,7 @@ impl<D: Disk> SnapshotReceiver<D> {
         progress_file.write_at(0, &pages).map_err(map_error("write"))?;
         progress_file.sync().map_err(map_error("sync"))?;
         shared.disk.rename(&temp_path, &progress_path).map_err(map_error("rename"))?;
-        let directory = &shared.layout.snapshots;
-        shared.disk.sync_directory(directory).map_err(StorageError::disk("sync", directory))?;
+        sync_parent(&shared.disk, &progress_path)?;
         Ok(SnapshotReceiver {
             id,
             path,
@@ -414,9 +414,6 @@ impl<D: Disk> SnapshotReceiver<D> {
         &self,
         shared: &SharedStorage<D>,
     ) -> Result<(), StorageError> {
-        let path = &self.progress_path;
-        shared.disk.remove(path).map_err(StorageError::disk("remove", path))?;
-        let directory = &shared.layout.snapshots;
-        shared.disk.sync_directory(directory).map_err(StorageError::disk("sync", directory))
+        remove_durably(&shared.disk, &self.progress_path)
     }
 }

@@ -14,6 +14,7 @@ use crate::directory::layout::{
     CORRUPT_SUFFIX, DirectoryLayout, PARTIAL_SUFFIX, PROGRESS_FILE, SNAPSHOT_SUFFIX, TEMP_SUFFIX,
     parse_snapshot_name, snapshot_name,
 };
+use crate::disk::durable::{remove_durably, sync_parent};
 use crate::disk::ignore_not_found;
 use crate::log::map::LogMap;
 use crate::{AccessMode, Corruption, Disk, StorageError};
@@ -303,7 +304,6 @@ impl SnapshotSelection {
         listing: &SnapshotListing,
     ) -> Result<(), StorageError> {
         let directory = &layout.snapshots;
-        let sync = || disk.sync_directory(directory).map_err(StorageError::disk("sync", directory));
         for (last, _) in &self.corrupt {
             quarantine_snapshot(disk, layout, *last)?;
         }
@@ -323,7 +323,7 @@ impl SnapshotSelection {
             disk.remove(&path).map_err(StorageError::disk("remove", &path))?;
             // The progress file must be durably removed before the data file that it refers to.
             if path == layout.transfer_progress() {
-                sync()?;
+                sync_parent(disk, &path)?;
             }
         }
         Ok(())
@@ -335,11 +335,6 @@ impl SnapshotSelection {
         disk: &D,
         layout: &DirectoryLayout,
     ) -> Result<(), StorageError> {
-        let directory = &layout.snapshots;
-        for path in self.obsolete.iter().map(|last| layout.snapshot(*last)) {
-            disk.remove(&path).map_err(StorageError::disk("remove", &path))?;
-            disk.sync_directory(directory).map_err(StorageError::disk("sync", directory))?;
-        }
-        Ok(())
+        self.obsolete.iter().try_for_each(|last| remove_durably(disk, &layout.snapshot(*last)))
     }
 }

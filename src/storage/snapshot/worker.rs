@@ -11,6 +11,7 @@ use super::builder::{BuildProgress, SnapshotBuilder};
 use super::reader::{SnapshotFile, SnapshotReader};
 use super::receiver::{PartialSnapshot, SnapshotReceiver};
 use super::{PayloadError, SnapshotFileError, SnapshotHeader, SnapshotSink, SnapshotSource};
+use crate::disk::durable::{remove_durably, rename_durably};
 use crate::threads::shared::SharedStorage;
 use crate::{AccessMode, Disk, DiskFile, ErrorClass, FileReport, StorageError};
 
@@ -319,11 +320,8 @@ impl<D: Disk> SnapshotWorker<D> {
         let receiver = self.receiver.take().expect("a received snapshot has a receiver");
         let (id, header) = (receiver.id(), load.reader.snapshot().header().clone());
         let (from, _) = receiver.file();
-        let (shared, to) = (&self.shared, self.shared.layout.snapshot(id.last));
-        shared.disk.rename(from, &to).map_err(StorageError::disk("rename", from))?;
-        let directory = &shared.layout.snapshots;
-        shared.disk.sync_directory(directory).map_err(StorageError::disk("sync", directory))?;
-        receiver.remove_progress_file(shared)?;
+        rename_durably(&self.shared.disk, from, &self.shared.layout.snapshot(id.last))?;
+        receiver.remove_progress_file(&self.shared)?;
         self.add_retained(id);
         Ok(FileReport::ReceivedLoaded { snapshot: id, header, sink: load.sink })
     }
@@ -371,9 +369,7 @@ impl<D: Disk> SnapshotWorker<D> {
         while let Some(position) = self.retained.iter().rposition(|retained| !should_keep(retained))
         {
             let path = self.shared.layout.snapshot(self.retained[position].last);
-            let (disk, directory) = (&self.shared.disk, &self.shared.layout.snapshots);
-            disk.remove(&path).map_err(StorageError::disk("remove", &path))?;
-            disk.sync_directory(directory).map_err(StorageError::disk("sync", directory))?;
+            remove_durably(&self.shared.disk, &path)?;
             self.retained.remove(position);
             removed_count += 1;
         }

@@ -29,6 +29,7 @@ use super::directory::layout::{
     DirectoryLayout, LOST_AND_FOUND, PARTIAL_SUFFIX, PROGRESS_FILE, SNAPSHOT_SUFFIX, TEMP_SUFFIX,
     parse_segment_name,
 };
+use super::disk::durable::remove_durably;
 use super::disk::ignore_not_found;
 use super::log::map::LogMap;
 use super::log::open_segment::OpenSegment;
@@ -554,10 +555,5 @@ fn remove_obsolete_segments<D: Disk>(
 ) -> Result<(), StorageError> {
     let listed_paths = obsolete.into_iter().map(|name| shared.layout.log.join(name));
     let paths: Vec<_> = listed_paths.chain(shared.obsolete_segments().drain(..)).collect();
-    for path in paths {
-        shared.disk.remove(&path).map_err(StorageError::disk("remove", &path))?;
-        let log_dir = &shared.layout.log;
-        shared.disk.sync_directory(log_dir).map_err(StorageError::disk("sync", log_dir))?;
-    }
-    Ok(())
+    paths.iter().try_for_each(|path| remove_durably(&shared.disk, path))
 }

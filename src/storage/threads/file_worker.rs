@@ -9,6 +9,7 @@ use raft_model::{Batch, Index, MAX_ENTRY_BYTES, SnapshotId};
 
 use super::shared::SharedStorage;
 use crate::directory::space;
+use crate::disk::durable::remove_durably;
 use crate::log::map::Extent;
 use crate::log::outline::OutlineWriter;
 use crate::log::reader::EntryReader;
@@ -220,8 +221,7 @@ impl<D: Disk> FileWorker<D> {
             self.reader = EntryReader::new();
         }
         for path in &obsolete {
-            self.shared.remove(path)?;
-            self.shared.sync_log_directory()?;
+            remove_durably(&self.shared.disk, path)?;
             self.shared.obsolete_segments().remove(0);
         }
         Ok(obsolete.len())

@@ -12,6 +12,7 @@ use std::sync::{Mutex, MutexGuard};
 use super::shared::SharedStorage;
 use super::spares::SpareSegment;
 use crate::directory::layout::{RETIRED_PREFIX, SPARE_PREFIX};
+use crate::disk::durable::{remove_durably, sync_parent};
 use crate::log::segment::FIRST_BLOCK_OFFSET;
 use crate::{AccessMode, Disk, DiskFile, IoCause, StorageError};
 
@@ -42,19 +43,18 @@ impl<D: Disk> SharedStorage<D> {
         let sizes = self.next_segment_bytes() / 2..=self.max_segment_bytes().min(room_bytes);
         let capacity = if sizes.is_empty() { 0 } else { self.reusable_bytes(segment)? };
         if capacity <= FIRST_BLOCK_OFFSET || !sizes.contains(&capacity) {
-            self.remove(segment)?;
-            return self.sync_log_directory();
+            return remove_durably(&self.disk, segment);
         }
         let path = self.new_temp_path(RETIRED_PREFIX);
         match self.disk.rename(segment, &path) {
             // A full disk may have no room for the new name.
             Err(error) if IoCause::of(&error) == IoCause::NoSpace => {
-                return self.retire(segment, 0);
+                return remove_durably(&self.disk, segment);
             }
             result => result.map_err(StorageError::disk("rename", segment))?,
         }
         // Otherwise a power loss could bring back the segment's name, with new bytes in its file.
-        self.sync_log_directory()?;
+        sync_parent(&self.disk, &path)?;
         self.retired().push_back(RetiredFile { path, capacity });
         Ok(())
     }
@@ -99,8 +99,7 @@ impl<D: Disk> SharedStorage<D> {
                 if matches!(IoCause::of(&error), IoCause::NoSpace | IoCause::Unsupported) => {}
             Err(error) => return Err(StorageError::disk("reuse", &old_path)(error)),
         }
-        self.remove(&old_path)?;
-        self.sync_log_directory().map(|()| None)
+        remove_durably(&self.disk, &old_path).map(|()| None)
     }
 
     /// Maps and renames a retired file, unless it must not be overwritten.
@@ -140,9 +139,6 @@ impl<D: Disk> SharedStorage<D> {
         let Some(file) = is_above.then(|| self.retired().pop_front()).flatten() else {
             return Ok(false);
         };
-        self.remove(&file.path)?;
-        // ext4 releases the blocks when it commits the removal.
-        self.sync_log_directory()?;
-        Ok(true)
+        remove_durably(&self.disk, &file.path).map(|()| true)
     }
 }

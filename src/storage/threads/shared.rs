@@ -99,11 +99,6 @@ impl<D: Disk> SharedStorage<D> {
         self.disk.remove(path).map_err(StorageError::disk("remove", path))
     }
 
-    pub(super) fn sync_log_directory(&self) -> Result<(), StorageError> {
-        let directory = &self.layout.log;
-        self.disk.sync_directory(directory).map_err(StorageError::disk("sync", directory))
-    }
-
     pub(super) fn free_bytes(&self, directory: &Path) -> Result<u64, StorageError> {
         let result = self.disk.free_bytes(directory);
         result.map_err(StorageError::disk("check the free space in", directory))

@@ -213,11 +213,8 @@ impl SnapshotSchedule {
     /// Whether a snapshot is due: by policy, because one was lost, or because a client is waiting.
     /// Only one snapshot is taken at a time.
     pub(crate) fn is_due(&self, log_time: LogTime) -> bool {
-        let is_interval_full = if self.load.is_under_load(log_time) {
-            self.current_interval_bytes() >= self.max_interval_bytes()
-        } else {
-            self.current_interval_bytes() >= self.interval_bytes() || self.was_stretched
-        };
+        let is_interval_full = self.current_interval_bytes() >= self.due_interval_bytes(log_time)
+            || (self.was_stretched && !self.load.is_under_load(log_time));
         let is_log_long = is_interval_full || self.apply_steps >= self.interval_steps();
         let age = self.interval_start.map_or(0, |start| log_time.0.saturating_sub(start.0));
         let is_old = self.has_changed && u128::from(age) >= self.policy.max_age.as_nanos();
@@ -237,8 +234,7 @@ impl SnapshotSchedule {
 
     /// How much the log is expected to grow from one compaction to the next.
     pub(crate) fn expected_growth_bytes(&self, log_time: LogTime) -> u64 {
-        let is_stretched = self.load.is_under_load(log_time);
-        let interval = if is_stretched { self.max_interval_bytes() } else { self.interval_bytes() };
+        let interval = self.due_interval_bytes(log_time);
         self.budget.map_or(0, |budget| interval.saturating_add(budget.unpersisted_bytes))
     }
 
@@ -314,7 +310,16 @@ impl SnapshotSchedule {
             || self.volume_interval_bytes() < self.configured_interval_bytes()
     }
 
-    /// The log growth at which a snapshot is due.
+    /// The log growth at which a snapshot is due under the current load.
+    fn due_interval_bytes(&self, log_time: LogTime) -> u64 {
+        if self.load.is_under_load(log_time) {
+            self.max_interval_bytes()
+        } else {
+            self.interval_bytes()
+        }
+    }
+
+    /// The log growth at which a snapshot is due without load.
     fn interval_bytes(&self) -> u64 {
         self.configured_interval_bytes().min(self.volume_interval_bytes())
     }

@@ -138,7 +138,7 @@ impl RedisBatchHistory {
                     check_outcomes_equal(
                         "a read",
                         outcomes,
-                        &execute_first_calls(&mut model, calls, outcomes.len()),
+                        &execute_calls(&mut model, calls, outcomes, |_| false),
                     )
                 }
                 RedisObservation::NotWoken(key) if replay.model.contains_key(key) => Err(format!(
@@ -187,15 +187,8 @@ impl RedisBatchHistory {
         // The entry contains the response so that the session can cache it for retries.
         let cached = CallOutcome::decode_all(&Bytes::copy_from_slice(executed.response))
             .map_err(|error| format!("failed to decode the entry's response: {error}"))?;
-        // A call that is rejected for lack of space must have no effect.
-        let expected = Vec::from_iter(calls.iter().take(cached.len().max(1)).enumerate().map(
-            |(position, call)| match cached.get(position) {
-                Some(outcome) if replay.may_lack_space && is_volume_full(outcome) => {
-                    outcome.clone()
-                }
-                _ => replay.model.execute_call(call),
-            },
-        ));
+        let is_rejected = |outcome: &CallOutcome| replay.may_lack_space && is_volume_full(outcome);
+        let expected = execute_calls(&mut replay.model, calls, &cached, is_rejected);
         check_outcomes_equal("the cached response", &cached, &expected)?;
         Ok(Some((id, expected)))
     }
@@ -205,10 +198,19 @@ fn is_volume_full(outcome: &CallOutcome) -> bool {
     matches!(outcome, CallOutcome::Reply(Reply::Error(text)) if text == VOLUME_FULL)
 }
 
-/// Runs the first `count` calls on the model, but at least one, so that a response without outcomes
-/// is a mismatch.
-fn execute_first_calls(model: &mut RedisModel, calls: &[Call], count: usize) -> Vec<CallOutcome> {
-    calls.iter().take(count.max(1)).map(|call| model.execute_call(call)).collect()
+/// Runs as many calls on the model as have outcomes, but at least one, so that a response without
+/// outcomes is a mismatch. A rejected call must have no effect, and keeps its outcome.
+fn execute_calls(
+    model: &mut RedisModel,
+    calls: &[Call],
+    outcomes: &[CallOutcome],
+    is_rejected: impl Fn(&CallOutcome) -> bool,
+) -> Vec<CallOutcome> {
+    let calls = calls.iter().take(outcomes.len().max(1)).enumerate();
+    Vec::from_iter(calls.map(|(position, call)| match outcomes.get(position) {
+        Some(outcome) if is_rejected(outcome) => outcome.clone(),
+        _ => model.execute_call(call),
+    }))
 }
 
 /// Whether an entry increments [`SHARED_COUNTER_KEY`] with a plain store command, outside any

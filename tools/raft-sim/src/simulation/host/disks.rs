@@ -137,9 +137,7 @@ impl SimulatedDisk {
     /// Erases the last blocks below the durable floor, along with the mark that declares them
     /// durable. No process may be using the disk.
     pub(crate) fn lose_log_tail(&self, now: u64, rng: &mut Random) -> Option<PathBuf> {
-        let files = self.device_files(now).into_iter().map(|(path, _)| path);
-        let path = files.filter(|path| is_segment(path)).max()?;
-        let segment = self.read_device_file(&path, now).ok()?;
+        let (path, segment) = self.read_newest_segment(now)?;
         let floor = self.durable_floor(&path, &segment, now)?;
         let mut blocks = block_offsets(&segment);
         blocks.retain(|block| *block < floor);
@@ -148,11 +146,16 @@ impl SimulatedDisk {
         Some(path)
     }
 
-    /// The newest segment on the device, if its header has the flag of a reused one.
-    pub(crate) fn read_reused_segment(&self, now: u64) -> Option<(PathBuf, Vec<u8>)> {
+    fn read_newest_segment(&self, now: u64) -> Option<(PathBuf, Vec<u8>)> {
         let files = self.device_files(now).into_iter().map(|(path, _)| path);
         let path = files.filter(|path| is_segment(path)).max()?;
         let segment = self.read_device_file(&path, now).ok()?;
+        Some((path, segment))
+    }
+
+    /// The newest segment on the device, if its header has the flag of a reused one.
+    pub(crate) fn read_reused_segment(&self, now: u64) -> Option<(PathBuf, Vec<u8>)> {
+        let (path, segment) = self.read_newest_segment(now)?;
         (read_uint_le(&segment, 10, 2)? & 4 != 0).then_some((path, segment))
     }
 
