@@ -95,6 +95,11 @@ impl LeadershipTransfer {
         }
     }
 
+    /// Whether a client's request decides how long the transfer may take.
+    const fn has_waiting_client(&self) -> bool {
+        self.give_up_at.is_some() && !self.must_step_down
+    }
+
     /// The outcome if the leader steps down. Only after TimeoutNow can a higher term be the result
     /// of this transfer.
     pub(super) const fn step_down_outcome(&self, has_higher_term: bool) -> Result<(), RaftError> {
@@ -473,6 +478,11 @@ impl Raft {
             return;
         }
         if is_due {
+            // A client's target may have used up most of the timeout. If writes resumed during its
+            // election, their outcome would be unknown, and the client would be told of a failure.
+            if !transfer.has_sent_timeout_now && transfer.has_waiting_client() {
+                self.timers.set(Timer::Transfer, self.now + self.config.election_timeout);
+            }
             transfer.timeout_now_sent_at = Some(self.now);
             transfer.has_sent_timeout_now = true;
             leader_state.has_sent_timeout_now = true;

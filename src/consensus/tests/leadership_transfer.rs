@@ -269,6 +269,32 @@ fn deadline_fails_neither_another_transfer_nor_one_whose_target_campaigns() {
 }
 
 #[test]
+fn target_has_a_whole_timeout_to_campaign_however_late_it_catches_up() {
+    let timeout_steps =
+        (Config::new(member(1)).election_timeout.as_millis() / STEP.as_millis()) as u32;
+    for delay_steps in 0..timeout_steps {
+        let mut node = leader(1);
+        node.transfer(1, Some(3));
+        let deadline = node.now + 100 * STEP;
+        node.handle(Input::TransferDeadline { token: RequestToken(1), deadline });
+        node.write(1);
+        node.acknowledge(3, 2);
+        let wait = |node: &mut TestNode, steps| {
+            for _ in 0..steps {
+                node.acknowledge_all(2);
+                node.advance(STEP);
+            }
+        };
+        wait(&mut node, delay_steps);
+        node.assert_hands_over_to(3);
+        wait(&mut node, timeout_steps - 1);
+        assert!(node.is_paused(), "writes resume during the election, after {delay_steps} steps");
+        wait(&mut node, 1);
+        assert!(node.is_rejected(1, RaftError::TransferFailed) && !node.is_paused());
+    }
+}
+
+#[test]
 fn higher_term_during_catch_up_is_not_a_successful_transfer() {
     let mut node = leader(1);
     node.transfer(1, Some(3));
