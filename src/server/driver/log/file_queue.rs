@@ -22,10 +22,10 @@ use super::step_size::{MAX_STEP_BYTES, StepSize};
 /// for `THROTTLE_FACTOR * step duration`. This leaves most of the disk bandwidth to the log.
 const THROTTLE_FACTOR: u32 = 3;
 
-/// How many syncs of the log a step should take. A snapshot's step may first wait for one, and a
-/// step of filling a spare takes two flushes of its own.
-const SYNCS_PER_SNAPSHOT_STEP: u32 = 2;
-const SYNCS_PER_SPARE_STEP: u32 = 3;
+/// How many syncs of the log a step should take. A snapshot's step first waits for half of one on
+/// average, and a step of filling a spare takes two flushes of its own.
+const SYNCS_PER_SNAPSHOT_STEP: f64 = 1.5;
+const SYNCS_PER_SPARE_STEP: f64 = 3.0;
 
 /// Even a disk that deletes slowly must free space faster than the log takes it.
 const MAX_COMPACTION_PAUSE: Duration = Duration::from_millis(250);
@@ -420,7 +420,7 @@ impl FileQueue {
     pub(super) fn continue_spares(&mut self, now: Time, log_sync: Option<Duration>) {
         self.take_task();
         let elapsed = now.since(self.task_started_at);
-        self.spare_step.adapt(elapsed, log_sync.map(|sync| sync * SYNCS_PER_SPARE_STEP));
+        self.spare_step.adapt(elapsed, log_sync.map(|sync| sync.mul_f64(SYNCS_PER_SPARE_STEP)));
         self.next_spare_at = now + elapsed * THROTTLE_FACTOR;
     }
 
@@ -446,18 +446,14 @@ impl FileQueue {
     }
 
     /// Finishes one snapshot write step and queues the next. If the steps should give way to the
-    /// log, `log_sync` is its sync time.
-    pub(crate) fn continue_writing(
-        &mut self,
-        now: Time,
-        log_sync: Option<Duration>,
-        may_pause: bool,
-    ) {
+    /// log, `yielding` has its sync time, and the share of the usual pause.
+    pub(crate) fn continue_writing(&mut self, now: Time, yielding: Option<(Duration, f64)>) {
         self.take_task();
-        let elapsed = now.since(self.task_started_at);
-        let pauses = may_pause && log_sync.is_some();
-        self.next_write_at = if pauses { now + elapsed * THROTTLE_FACTOR } else { now };
-        self.write_step_size.adapt(elapsed, log_sync.map(|sync| sync * SYNCS_PER_SNAPSHOT_STEP));
+        let (elapsed, (log_sync, pause_share)) =
+            (now.since(self.task_started_at), yielding.unzip());
+        self.next_write_at = now + (elapsed * THROTTLE_FACTOR).mul_f64(pause_share.unwrap_or(0.0));
+        self.write_step_size
+            .adapt(elapsed, log_sync.map(|sync| sync.mul_f64(SYNCS_PER_SNAPSHOT_STEP)));
         self.write_step = Some(FileWork::ContinueSnapshot { budget: self.write_step_bytes() });
     }
 

@@ -3,11 +3,13 @@
 
 use std::time::Duration;
 
+use raft_model::MAX_CHUNK_BYTES;
+
 /// The largest step, which is also the size of every step while the log doesn't need the disk.
 pub(crate) const MAX_STEP_BYTES: u64 = 1 << 20;
 
 /// Below this size, a step takes hardly less time.
-const MIN_STEP_BYTES: u64 = 128 << 10;
+const MIN_STEP_BYTES: u64 = 2 * MAX_CHUNK_BYTES as u64;
 
 /// On a fast disk, shorter steps would only cost CPU time.
 const MIN_STEP_TIME: Duration = Duration::from_millis(2);
@@ -23,7 +25,8 @@ impl Default for StepSize {
 
 impl StepSize {
     pub(super) const fn bytes(self) -> u64 {
-        self.0
+        // A snapshot's step would write all of a chunk that it has begun.
+        if self.0 < MAX_STEP_BYTES { self.0 - self.0 % MAX_CHUNK_BYTES as u64 } else { self.0 }
     }
 
     /// Sizes the next step after one that took `elapsed`. `target` is how long it should take, or
@@ -54,8 +57,8 @@ mod tests {
     #[test]
     fn step_transfers_what_the_disk_can_during_one_flush() {
         let millis = Duration::from_millis;
-        assert_eq!(settled_kib(125, millis(1)), 128);
-        assert_eq!(settled_kib(500, millis(1)), 488);
+        assert_eq!(settled_kib(125, millis(1)), 120);
+        assert!((480..=540).contains(&settled_kib(500, millis(1))));
         assert_eq!(settled_kib(150, millis(10)), 1024);
         assert_eq!(settled_kib(2000, Duration::from_micros(50)), 1024);
     }

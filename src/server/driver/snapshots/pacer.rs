@@ -7,7 +7,7 @@
 //! | The log has used | The snapshot | The log |
 //! |---|---|---|
 //! | up to half of what it has earned | takes short steps with pauses | is written |
-//! | up to three quarters | takes short steps | is written |
+//! | up to three quarters | takes short steps with ever shorter pauses | is written |
 //! | more | takes full steps | is written |
 //! | more than it has earned | takes full steps | waits for the next steps |
 //!
@@ -136,12 +136,12 @@ impl SnapshotPacer {
         }
     }
 
-    pub(super) fn can_pause_snapshot(&self) -> bool {
-        self.credits().all(|credit| credit.used_bytes <= credit.earned_bytes / 2)
-    }
-
-    pub(super) fn can_take_short_steps(&self) -> bool {
-        self.credits().all(|credit| credit.used_bytes <= credit.earned_bytes / 4 * 3)
+    /// How much of its usual pause the snapshot can afford, or `None` if it must take full steps.
+    /// Dropping the pauses at once would make both the write and the flush of each sync wait.
+    pub(super) fn pause_share(&self) -> Option<f64> {
+        let used_share = |it: ByteCredit| it.used_bytes as f64 / it.earned_bytes.max(1) as f64;
+        let quarters_left = 3.0 - 4.0 * self.credits().map(used_share).fold(0.0, f64::max);
+        (quarters_left >= 0.0).then_some(quarters_left.min(1.0))
     }
 
     /// The time until which log writes are delayed, unless a step finishes first.
@@ -175,13 +175,24 @@ mod tests {
                 pacer.record_log_growth(100);
                 bytes += 100;
             }
-            assert!(!pacer.can_pause_snapshot());
+            assert_eq!(pacer.pause_share(), None);
             bytes_per_step.push(bytes);
         }
         // The initial credit is 2000, and each of the 20 steps earns 300. The first step also
         // overdraws by one write of 100.
         assert_eq!(bytes_per_step[0], 2400);
         assert_eq!(bytes_per_step[1..], [300; 19]);
+    }
+
+    #[test]
+    fn pauses_shrink_gradually_as_the_log_uses_its_credit() {
+        let mut pacer = SnapshotPacer::new(6400, 10 * MAX_STEP_BYTES);
+        pacer.on_step(NOW, 0);
+        let shares = [800, 100, 100, 100, 100, 1].map(|bytes| {
+            pacer.record_log_growth(bytes);
+            pacer.pause_share()
+        });
+        assert_eq!(shares, [Some(1.0), Some(0.75), Some(0.5), Some(0.25), Some(0.0), None]);
     }
 
     #[test]
@@ -199,19 +210,19 @@ mod tests {
             let mut pacer = SnapshotPacer::new(8000, 100 * MAX_STEP_BYTES);
             pacer.on_step(NOW, MAX_STEP_BYTES);
             pacer.record_copies(1 << 30);
-            assert!(pacer.can_pause_snapshot(), "copies aren't limited yet");
+            assert_eq!(pacer.pause_share(), Some(1.0), "copies aren't limited yet");
 
             pacer.limit_copies(free_steps * MAX_STEP_BYTES);
             pacer.record_copies((COPY_BURST_STEPS + 2) * credit_per_step);
             pacer.on_step(NOW, MAX_STEP_BYTES);
             assert!(pacer.log_delayed_until(NOW).is_some());
             pacer.on_step(NOW, MAX_STEP_BYTES);
-            assert!(pacer.log_delayed_until(NOW).is_none() && !pacer.can_pause_snapshot());
+            assert!(pacer.log_delayed_until(NOW).is_none() && pacer.pause_share().is_none());
 
             pacer.on_state_released();
             pacer.limit_copies(0);
             pacer.record_copies(1 << 30);
-            assert!(pacer.can_pause_snapshot());
+            assert_eq!(pacer.pause_share(), Some(1.0));
         }
     }
 
@@ -235,7 +246,7 @@ mod tests {
         let mut pacer = SnapshotPacer::new(8000, 10 * MAX_STEP_BYTES);
         pacer.record_log_growth(9000);
         pacer.on_step(NOW, MAX_STEP_BYTES);
-        assert!(pacer.can_pause_snapshot());
+        assert_eq!(pacer.pause_share(), Some(1.0));
         pacer.record_log_growth(2400);
         let later = NOW + MAX_STEP_WAIT;
         assert_eq!(pacer.log_delayed_until(NOW), Some(later));

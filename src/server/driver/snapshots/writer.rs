@@ -114,20 +114,19 @@ impl SnapshotManager {
     ) {
         // While clients are writing, the log thread gets most of the disk's time, unless the log is
         // growing too fast or an in-place load is waiting for this snapshot to finish.
-        let mut log_sync = log_sync.filter(|_| self.in_place_load.is_none());
-        let mut may_pause = true;
+        let log_sync = log_sync.filter(|_| self.in_place_load.is_none());
+        let mut pause_share = Some(1.0);
         if let Some(pacer) = &mut self.schedule.pacer {
             pacer.on_step(outbox.now(), files.write_step_bytes());
             if drained_source.is_some() {
                 pacer.on_state_released();
             }
-            may_pause = pacer.can_pause_snapshot();
-            log_sync = log_sync.filter(|_| pacer.can_take_short_steps());
+            pause_share = pacer.pause_share();
         }
         if let Some(drained_source) = drained_source {
             outbox.defer_drop(Box::new(drained_source));
         }
-        files.continue_writing(outbox.now(), log_sync, may_pause);
+        files.continue_writing(outbox.now(), log_sync.zip(pause_share));
         // For a custom state machine, the snapshot thread produces the data for the next step.
         self.continue_dump(outbox, files);
     }
