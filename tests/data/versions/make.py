@@ -226,6 +226,33 @@ def tear():
         file.write(bytes(last["bytes"]))
 
 
+def kill_during_write(node, before):
+    """Kill the node under a light load, and tear its last write."""
+    load = ["bench", "put", "--no-limits", "--clients", "2", "--depth", "1", "--keys", "20"]
+    endpoint = f"{HOST}:{PORTS[1]}"
+    command = [PROGRAMS / "raft-ctl", "--endpoints", endpoint, *load, "--value-size", "20"]
+    client = subprocess.Popen(command, cwd=WORK, stdout=subprocess.DEVNULL)
+    while status()["applied"] < before["applied"] + 100:
+        pass
+    node.kill()
+    client.kill()
+    tear()
+
+
+def keep_reused():
+    """Keep a log whose last segment overwrites a compacted one, and has a torn write."""
+    node = start_node()
+    while max((WORK / "data" / "1" / "log").glob("*.seg")).read_bytes()[8] != 2:
+        for _ in range(4):
+            ctl("put", "large", "-", input="old bytes " * 100_000)
+        ctl("put", "large", "small again")
+        ctl("snapshot", "trigger")
+    ctl("put", "segment", "reused")
+    before = settled()
+    kill_during_write(node, before)
+    keep("reused", before)
+
+
 RECORDED = [
     "ping --count 1",
     "status",
@@ -314,15 +341,7 @@ def main():
     # Only a change of the state is followed by a point.
     ctl("put", "members", "changed")
     before = settled()
-    load = ["bench", "put", "--no-limits", "--clients", "2", "--depth", "1", "--keys", "20"]
-    endpoint = f"{HOST}:{PORTS[1]}"
-    command = [PROGRAMS / "raft-ctl", "--endpoints", endpoint, *load, "--value-size", "20"]
-    client = subprocess.Popen(command, cwd=WORK, stdout=subprocess.DEVNULL)
-    while status()["applied"] < before["applied"] + 100:
-        pass
-    node.kill()
-    client.kill()
-    tear()
+    kill_during_write(node, before)
     keep("killed", before)
 
     node = start_node()
@@ -336,6 +355,8 @@ def main():
     shut_down(node)
     keep("stopped", after)
     record()
+    if after["feature_level"] >= 13:
+        keep_reused()
     shutil.rmtree(WORK)
 
 

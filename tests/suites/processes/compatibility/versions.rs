@@ -120,8 +120,12 @@ fn replaying_old_log_gives_recorded_state_hash() {
 
 #[test]
 fn node_reads_all_data_stored_by_earlier_versions() {
+    let has_reused = |version_dir: &PathBuf| version_dir.join("reused.tar.gz").exists();
+    assert!(version_dirs().iter().any(has_reused), "no fixture has a reused segment");
     for version_dir in version_dirs() {
-        for name in ["stopped", "killed"] {
+        for name in
+            ["stopped", "killed"].into_iter().chain(has_reused(&version_dir).then_some("reused"))
+        {
             let mut cluster = cluster_from_fixture(&version_dir, name);
             cluster.start_node(1);
             cluster.wait_for_leader();

@@ -2,10 +2,11 @@
 
 use std::fs::File;
 use std::io::Read;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use raft_test_cluster::harness::{
-    Cluster, ClusterSpec, Release, ReleaseCheckout, TestVolume, data_files, wait_until,
+    Cluster, ClusterSpec, Release, ReleaseCheckout, TestVolume, data_files, run, wait_until,
 };
 use rustix::process::Signal;
 
@@ -35,6 +36,40 @@ pub(super) fn write_until_reuse(cluster: &Cluster) {
         write_and_compact(cluster, round);
         cluster.ids().all(|id| data_files(cluster, id, "log", "seg").last().is_some_and(is_reused))
     });
+}
+
+/// The files below `directory` that contain `text`.
+fn files_with(directory: &Path, text: &str) -> Vec<String> {
+    let output = run(Command::new("grep").args(["-rlF", text]).arg(directory));
+    output.stdout.lines().map(str::to_owned).collect()
+}
+
+/// Follows the steps in security.md.
+#[test]
+fn documented_steps_remove_deleted_value_from_all_files() {
+    const SECRET: &str = "a value that must be forgotten";
+    let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
+    let directory = cluster.data_directory(1);
+    let restart = |cluster: &mut Cluster| {
+        cluster.stop_all(Signal::TERM);
+        cluster.start_node(1);
+        cluster.wait_for_leader();
+    };
+    cluster.start_node(1);
+    for round in 0..6 {
+        cluster.client().put_until_acked("secret", SECRET);
+        write_and_compact(&cluster, round);
+    }
+    cluster.ctl("del secret");
+    assert!(files_with(&directory, SECRET).len() > 2, "the log and the snapshots have the value");
+
+    restart(&mut cluster);
+    for value in ["one", "two"] {
+        cluster.client().put_until_acked("any", value);
+        cluster.ctl("snapshot trigger");
+    }
+    restart(&mut cluster);
+    assert_eq!(files_with(&directory, SECRET), [""; 0]);
 }
 
 /// Compacts a node's log many times at the feature level of 0.12, lets `crash` end the node, and
