@@ -55,7 +55,9 @@ def node_status(cluster: RaftCluster, index: int) -> Any:
 
 
 def measure_disk(cluster: Cluster, run_load: Callable[[], float]) -> Metrics:
-    """Adds the figures of the leader's disk to the rate that `run_load` returns."""
+    """Adds the figures of the leader's disk, if it has its own, to the rate that `run_load` returns."""
+    if not cluster.disks:
+        return {"rate": run_load()}
     leader = cluster.leader()
     first = DiskSample.take(cluster, leader)
     rate = run_load()

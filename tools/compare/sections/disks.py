@@ -2,7 +2,6 @@
 
 import json
 from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 
@@ -44,6 +43,11 @@ class Load:
     # With sessions, TLS and permissions.
     is_production: bool = False
 
+    @property
+    def has_short_cycles(self) -> bool:
+        """With fewer writes in flight, a snapshot cycle takes minutes, and its snapshot under a second."""
+        return self.clients * self.depth >= 64
+
 
 UNPIPELINED = "256 B, 64x1"
 PIPELINED = "256 B, 64x32"
@@ -55,22 +59,20 @@ LOADS = {
     "4 KiB, 64x4": Load(64, 4, 4096),
     "Production, 256 B, 64x32": Load(64, 32, is_production=True),
 }
+# The loads that can run on the same cluster.
+PLAIN_LOADS = [title for title, load in LOADS.items() if not load.is_production]
+LOAD_GROUPS = [PLAIN_LOADS, *([title] for title in LOADS if title not in PLAIN_LOADS)]
 
 
-@contextmanager
-def start_cluster(options: Options, system: str, is_secured: bool = False) -> Iterator[Cluster]:
-    cluster: Cluster
+def create_cluster(options: Options, system: str, titles: list[str]) -> Cluster:
     if system == ETCD:
-        cluster = EtcdCluster(options.directory)
-    elif system == RAFT_RS:
+        return EtcdCluster(options.directory)
+    if system == RAFT_RS:
         server, *environment = PEERS[RS_THREAD]
-        cluster = PeerCluster(options.directory, options.peer(server), environment, options.peer("write-load"))
-    else:
-        build = options.builds()[BASELINE if system == BASELINE else "raft"]
-        overrides = ["Storage.Append=mapping"] if system == MAPPING else []
-        cluster = (SecuredCluster if is_secured else RaftCluster)(options.directory, build, overrides)
-    with emulated_disks(NODES, MEGABYTES_PER_S) as disks, cluster.on(disks):
-        yield cluster
+        return PeerCluster(options.directory, options.peer(server), environment, options.peer("write-load"))
+    build = options.builds()[BASELINE if system == BASELINE else "raft"]
+    overrides = ["Storage.Append=mapping"] if system == MAPPING else []
+    return (SecuredCluster if LOADS[titles[0]].is_production else RaftCluster)(options.directory, build, overrides)
 
 
 def load_command(options: Options, cluster: Cluster, load: Load) -> list[object]:
@@ -91,7 +93,7 @@ def write_until_reuse(options: Options, cluster: RaftCluster, load: Load) -> Non
         run([*load_command(options, cluster, load), 1], cluster.directory)
 
 
-def measure_load(options: Options, cluster: Cluster, load: Load, covers_cycles: bool) -> Metrics:
+def measure_load(options: Options, cluster: Cluster, load: Load) -> Metrics:
     seconds = options.scaled(SECONDS)
     cluster.settle()
     if isinstance(cluster, EtcdCluster):
@@ -99,42 +101,38 @@ def measure_load(options: Options, cluster: Cluster, load: Load, covers_cycles: 
         put = partial(etcd_load, options.peer("etcd-load"), "put", port, load.clients, load.depth, KEYS, seconds)
         return measure_disk(cluster, lambda: put()["rate"])
     command = load_command(options, cluster, load)
-    if covers_cycles and isinstance(cluster, RaftCluster):
+    if load.has_short_cycles and isinstance(cluster, RaftCluster):
         return measure_cycles(options, cluster, [*command, MAX_LOAD_S], SECONDS)
     field = "ops_per_second" if load.is_production else "rate"
     return measure_disk(cluster, lambda: json.loads(run([*command, seconds], cluster.directory))[field])
 
 
-def measure_loads(options: Options, system: str, titles: list[str]) -> Metrics:
+def measure_loads(options: Options, system: str, cluster: Cluster, titles: list[str]) -> Metrics:
     """Runs loads on one cluster. The result has each metric as `TITLE.METRIC`."""
-    is_secured = LOADS[titles[0]].is_production
-    is_aged = system in (REUSED, MAPPING, BASELINE)
+    if isinstance(cluster, SecuredCluster):
+        cluster.add_user("bench")
+    if system != NEW and isinstance(cluster, RaftCluster):
+        write_until_reuse(options, cluster, LOADS[PIPELINED if PIPELINED in titles else titles[0]])
     metrics: Metrics = {}
-    with start_cluster(options, system, is_secured) as cluster:
-        if isinstance(cluster, SecuredCluster):
-            cluster.add_user("bench")
-        if is_aged and isinstance(cluster, RaftCluster):
-            write_until_reuse(options, cluster, LOADS[titles[0] if is_secured else PIPELINED])
-        for title in titles:
-            load = LOADS[title]
-            # Without pipelining, one cycle would take minutes.
-            result = measure_load(options, cluster, load, covers_cycles=is_aged and load.depth > 1)
-            result["written"] = result["disk_bytes_per_s"] / result["rate"] / load.value_bytes
-            metrics |= {f"{title}.{name}": result[name] for name in ("rate", "flushes", "written") if name in result}
+    for title in titles:
+        result = measure_load(options, cluster, LOADS[title])
+        if cluster.disks:
+            result["written"] = result["disk_bytes_per_s"] / result["rate"] / LOADS[title].value_bytes
+        metrics |= {f"{title}.{name}": result[name] for name in ("rate", "flushes", "written") if name in result}
     return metrics
 
 
 def measure_round(options: Options, system: str) -> Metrics:
-    plain = [title for title, load in LOADS.items() if not load.is_production]
-    production = [[title] for title in LOADS if title not in plain]
     groups = {
         NEW: [[title] for title in LOADS],
-        RAFT_RS: [[title] for title in plain],
-        ETCD: [[title for title in plain if LOADS[title].value_bytes == 256]],
+        RAFT_RS: [[title] for title in PLAIN_LOADS],
+        ETCD: [[title for title in PLAIN_LOADS if LOADS[title].value_bytes == 256]],
     }
     metrics: Metrics = {}
-    for titles in groups.get(system, [plain, *production]):
-        metrics |= measure_loads(options, system, titles)
+    for titles in groups.get(system, LOAD_GROUPS):
+        cluster = create_cluster(options, system, titles)
+        with emulated_disks(NODES, MEGABYTES_PER_S) as disks, cluster.on(disks):
+            metrics |= measure_loads(options, system, cluster, titles)
     return metrics
 
 
