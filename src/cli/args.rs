@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use clap::error::{ContextKind, ContextValue};
 use clap::{ArgGroup, Parser};
 use log::LevelFilter;
+use raft_model::quoting::{shell_quote, shell_quote_path};
 use raft_ops::config::{self, Address, Config, DEFAULT_PATHS, NO_FILE, NODES_VARIABLE, Overrides};
 use raft_ops::daemon::exit::format_help;
 use raft_ops::daemon::{EventSource, LogFilter, LogFormat, LogOptions};
@@ -227,16 +228,16 @@ impl CliArgs {
         }
     }
 
-    /// Returns the flag, with a leading space, that `raft-ctl` needs to reach the same nodes. Empty
-    /// if it needs none.
-    pub(crate) fn raft_ctl_flag(&self, config: &Config) -> String {
+    /// Returns `raft-ctl`, with the flag that it needs to reach the same nodes, if any.
+    pub(crate) fn raft_ctl_command(&self, config: &Config) -> String {
         if self.single {
-            return format!(" -e {}", config.nodes[0].address());
+            let address = config.nodes[0].address().to_string();
+            return format!("raft-ctl -e {}", shell_quote(address.as_bytes()));
         }
         let default_path = CliArgs { config: None, ..self.clone() }.config_path();
         match self.config_path() {
-            path if path == default_path => String::new(),
-            path => format!(" -c {}", path.display()),
+            path if path == default_path => "raft-ctl".to_owned(),
+            path => format!("raft-ctl -c {}", shell_quote_path(&path)),
         }
     }
 

@@ -43,6 +43,7 @@ mod message;
 pub mod names;
 mod permission_entries;
 mod provenance;
+pub mod quoting;
 mod snapshot;
 mod splitmix;
 mod time;

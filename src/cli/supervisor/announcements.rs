@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use log::Level;
 use raft_model::events::{SupervisorLogEvent, log_event};
+use raft_model::quoting::{shell_quote, shell_quote_path};
 use raft_ops::config::StorageClass;
 use raft_ops::daemon::LogFormat;
 use raft_storage::FileSystemType;
@@ -19,9 +20,15 @@ impl Supervisor<'_> {
         let Some(probe) = &self.readiness_probe else { return };
         let nodes = self.nodes.iter().map(|(node, _)| node.clone()).collect();
         let event_tx = self.event_tx.clone();
-        probe.start(&self.plan.loaded.config, nodes, move |generation, readiness| {
-            event_tx.send(SupervisorEvent::ProbeResult(generation, readiness)).is_ok()
-        });
+        let config = &self.plan.loaded.config;
+        probe.start(
+            config,
+            self.plan.args.raft_ctl_command(config),
+            nodes,
+            move |generation, readiness| {
+                event_tx.send(SupervisorEvent::ProbeResult(generation, readiness)).is_ok()
+            },
+        );
     }
 
     /// Handles a probe's result, unless a probe with a later `generation` has replaced it.
@@ -79,12 +86,16 @@ impl Supervisor<'_> {
         let args = self.plan.args;
         let machine_name = args.machine_name;
         let Some(id) = self.last_exited_node else {
-            let flag = args.raft_ctl_flag(&self.plan.loaded.config);
+            let raft_ctl = args.raft_ctl_command(&self.plan.loaded.config);
             let example = if machine_name.is_some() { "status" } else { "put greeting hello" };
-            return format!("try: raft-ctl{flag} {example}");
+            return format!("try: {raft_ctl} {example}");
         };
-        let path = args.config_path();
+        let path = shell_quote_path(&args.config_path());
+        // Without these, the node might use another data directory or storage class.
+        let settings =
+            args.set.iter().map(|text| format!(" --set {}", shell_quote(text.as_bytes())));
+        let settings: String = settings.collect();
         let program = machine_name.unwrap_or("raft");
-        format!("to start node {id} again: {program} -c {} -n {id}", path.display())
+        format!("to start node {id} again: {program} -c {path} -n {id}{settings}")
     }
 }

@@ -55,10 +55,12 @@ impl ReadinessProbe {
     }
 
     /// Starts polling `nodes` until they all follow one leader that serves reads. `report` receives
-    /// this probe's generation and each result, and returns whether to continue.
+    /// this probe's generation and each result, and returns whether to continue. Advice starts its
+    /// commands with `raft_ctl`.
     pub(super) fn start(
         &self,
         config: &Config,
+        raft_ctl: String,
         nodes: Vec<NodeConfig>,
         report: impl Fn(u64, Readiness) -> bool + Send + 'static,
     ) {
@@ -67,7 +69,7 @@ impl ReadinessProbe {
         let generation = latest.fetch_add(1, Ordering::Relaxed) + 1;
         let is_latest = move || latest.load(Ordering::Relaxed) == generation;
         let poll = move || {
-            poll_until_ready(&config, &auth, &nodes, is_latest, |readiness| {
+            poll_until_ready(&config, &raft_ctl, &auth, &nodes, is_latest, |readiness| {
                 report(generation, readiness)
             })
         };
@@ -82,6 +84,7 @@ impl ReadinessProbe {
 
 fn poll_until_ready(
     config: &Config,
+    raft_ctl: &str,
     auth: &ClientAuth,
     nodes: &[NodeConfig],
     is_latest: impl Fn() -> bool,
@@ -107,13 +110,13 @@ fn poll_until_ready(
         {
             let label = config.node_by_id(leader).map(|node| node.label.clone());
             let leader = label.unwrap_or_else(|| format!("node {leader}"));
-            let unlisted_members = unlisted_members(config, &replies);
+            let unlisted_members = unlisted_members(config, &replies, raft_ctl);
             report(Readiness::Ready { node_count: nodes.len(), leader, unlisted_members });
             return;
         }
         if !has_reported_no_leader && started_at.elapsed() >= NO_LEADER_REPORT_DELAY {
             has_reported_no_leader = true;
-            if !report(Readiness::NoLeader(no_leader_reason(config, &replies))) {
+            if !report(Readiness::NoLeader(no_leader_reason(config, &replies, raft_ctl))) {
                 return;
             }
         }
@@ -137,13 +140,21 @@ fn common_leader(replies: &[Option<Box<StatusReply>>]) -> Option<NodeId> {
     leaders.all(|leader| leader == Some(first)).then_some(first)
 }
 
-fn unlisted_members(config: &Config, replies: &[Option<Box<StatusReply>>]) -> Option<String> {
+fn unlisted_members(
+    config: &Config,
+    replies: &[Option<Box<StatusReply>>],
+    raft_ctl: &str,
+) -> Option<String> {
     let newest = replies.iter().flatten().max_by_key(|status| status.configuration_index)?;
-    describe_unlisted_members(config, newest.configuration.members())
+    describe_unlisted_members(config, newest.configuration.members(), raft_ctl)
 }
 
 /// Explains why there is no leader, based on the nodes' status replies.
-fn no_leader_reason(config: &Config, replies: &[Option<Box<StatusReply>>]) -> String {
+fn no_leader_reason(
+    config: &Config,
+    replies: &[Option<Box<StatusReply>>],
+    raft_ctl: &str,
+) -> String {
     let statuses: Vec<&StatusReply> = replies.iter().flatten().map(|reply| &**reply).collect();
     let mut text = format!("{} of {} nodes respond", statuses.len(), config.nodes.len());
     let waiting = statuses.iter().find_map(|reply| Some((reply, reply.waits_for.first()?)));
@@ -155,6 +166,6 @@ fn no_leader_reason(config: &Config, replies: &[Option<Box<StatusReply>>]) -> St
     } else if statuses.len() <= config.nodes.len() / 2 {
         text += ", and a majority is needed to elect a leader";
     }
-    text.extend(unlisted_members(config, replies).map(|warning| format!("; {warning}")));
+    text.extend(unlisted_members(config, replies, raft_ctl).map(|warning| format!("; {warning}")));
     text
 }

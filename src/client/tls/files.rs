@@ -6,6 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use raft_model::NodeId;
+use raft_model::quoting::shell_quote_path;
 use raft_ops::config;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
@@ -176,12 +177,12 @@ pub(super) fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>, Lo
     let allowed_mode = if metadata.uid() == 0 { 0o740 } else { 0o700 };
     let mode = metadata.mode() & 0o777;
     if mode & !allowed_mode != 0 {
-        let (display_path, suggested_mode) = (path.display(), allowed_mode & 0o660);
+        let (quoted_path, suggested_mode) = (shell_quote_path(path), allowed_mode & 0o660);
         return Err(LoadError::new(
             path,
             format!(
                 "others may read this private key (mode {mode:03o}), so it isn't used: run `chmod \
-                 {suggested_mode:o} {display_path}`, and issue another one if anybody may have read it"
+                 {suggested_mode:o} {quoted_path}`, and issue another one if anybody may have read it"
             ),
         ));
     }

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use raft_model::events::{LogEvent, log_event};
+use raft_model::quoting::shell_quote_path;
 use raft_model::{BootstrapEntry, ClusterId, SnapshotId};
 use raft_state::machine::settings::Settings;
 use raft_storage::{
@@ -148,7 +149,7 @@ fn read_error_to_exit(path: &Path, error: StorageError) -> ExitReason {
 }
 
 fn snapshot_error_to_exit(path: &Path, file_error: SnapshotFileError) -> ExitReason {
-    let path = path.display();
+    let (path, quoted_path) = (path.display(), shell_quote_path(path));
     if let SnapshotFileError::Refused(newer @ PayloadError::UnsupportedFormat { .. }) = file_error {
         return ExitReason::UpgradeRequired(format!(
             "{path}: {newer}; nothing was restored: use the newer version that wrote the file"
@@ -159,6 +160,6 @@ fn snapshot_error_to_exit(path: &Path, file_error: SnapshotFileError) -> ExitRea
     }
     ExitReason::Corrupt(format!(
         "{path}: {file_error}; nothing was restored: use another copy of the file, and check it \
-         with `raft-ctl snapshot verify {path}`"
+         with `raft-ctl snapshot verify {quoted_path}`"
     ))
 }

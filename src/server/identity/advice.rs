@@ -1,5 +1,6 @@
 //! Advice for operators about a member that has lost its data.
 
+use raft_model::quoting::shell_quote_path;
 use raft_model::{Configuration, MemberInfo, NodeId};
 use raft_storage::Quarantine;
 
@@ -64,7 +65,7 @@ pub(crate) fn describe_quarantine(quarantine: &Quarantine) -> String {
             "the cluster may have lost acknowledged writes, because a node on an older copy of \
              its directory helped to elect a leader. `raft-ctl log dump {}` shows them. Repeat \
              the writes that you need, then move or delete that directory",
-            path.display()
+            shell_quote_path(path)
         ),
         Quarantine::Unverified(path) => {
             format!(

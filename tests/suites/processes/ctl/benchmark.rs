@@ -208,11 +208,9 @@ fn bench_clean_deletes_only_benchmark_keys() {
     for key in user_keys {
         cluster.client().put_until_acked(key, "mine");
     }
-    let text = cluster.ctl(&bench_command_line("get --keys 3000 --requests 1"));
-    assert_contains(
-        &text,
-        &[&format!("`raft-ctl -c {} bench clean`", cluster.config_path().display())],
-    );
+    cluster.write_remote_config();
+    let text = cluster.ctl(&bench_command_line("get --keys 3000 --requests 1 -c remote.ini"));
+    assert_contains(&text, &["`raft-ctl -c remote.ini bench clean`"]);
     cluster.ctl(&bench_command_line("get --keys 3 --key-size 4096 --requests 1"));
     assert_contains(&cluster.ctl("bench clean --dry-run"), &["would delete 3,003 keys"]);
     assert_has_fields(

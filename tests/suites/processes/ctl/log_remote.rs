@@ -377,7 +377,8 @@ fn reading_over_the_network_needs_the_backup_privilege() {
     cluster.ctl("user enable admin-user --token-file admin");
     for line in ["dump", "tail -f", "stat", "diff 1"] {
         let output = cluster.try_ctl(&format!("-n 1 log {line} --token-file monitor"));
-        assert_contains(&output.stderr, &["needs the backup privilege"]);
+        assert_contains(&output.stderr, &["needs the backup privilege", "--token-file"]);
+        assert!(!output.stderr.contains("role set"), "that would replace the role's permissions");
         assert_eq!(output.expect_code(6), "");
     }
     assert_contains(&cluster.ctl("-n 1 log dump --token-file backup"), &["secret"]);

@@ -1,7 +1,5 @@
 //! `bench clean`: deletes the keys that benchmarks have written.
 
-use std::os::unix::ffi::OsStrExt;
-
 use raft_client::{Client, ClientError, Options, Record};
 use raft_ctl_core::context::Context;
 use raft_ctl_core::diagnose;
@@ -29,17 +27,9 @@ struct CleanSummary {
     kept: u64,
 }
 
-/// Returns the `bench clean` command line for the cluster of `context`.
-pub(super) fn command_line(context: &Context) -> String {
-    let mut command = "raft-ctl".to_owned();
-    if let Some(path) = &context.global.config {
-        command += &format!(" -c {}", output::shell_quote(path.as_os_str().as_bytes()));
-    }
-    if !context.global.endpoints.is_empty() {
-        let endpoints = context.global.endpoints.join(",");
-        command += &format!(" -e {}", output::shell_quote(endpoints.as_bytes()));
-    }
-    command + " bench clean"
+/// Suggests `bench clean` for the cluster of `context`.
+pub(super) fn hint(context: &Context) -> String {
+    format!("`{} bench clean` deletes the keys", context.command_prefix())
 }
 
 pub(super) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError> {

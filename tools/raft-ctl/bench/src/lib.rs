@@ -89,7 +89,7 @@ pub fn run(args: &BenchArgs, context: &Context, out: &mut Output) -> Result<Exit
         Some(search) => search.run(&plan, &mut runner, |step| print::print_step(step, out))?,
         None => runner.measure(&plan)?,
     };
-    let cleanup_hint = format!("`{}` deletes the keys", clean::command_line(context));
+    let cleanup_hint = clean::hint(context);
     if measurement.totals.op_count == 0 {
         let exit = interrupt.exit_code().ok_or_else(|| {
             // Without errors, the generator may never have got to run.

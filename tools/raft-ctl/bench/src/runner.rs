@@ -15,6 +15,7 @@ use raft_ctl_core::progress::Progress;
 use raft_model::Index;
 use raft_wire::Consistency;
 
+use super::clean;
 use super::cluster::{TargetCluster, read_log_time};
 use super::interrupt::InterruptHandler;
 use super::ledger::WriteLedger;
@@ -117,10 +118,10 @@ impl BenchRunner<'_> {
         let mut outcome = outcome.map_err(|error| generator_error(&error))?;
         let (totals, second_summaries) = timeline.finish();
         if let Some(limit) = shared.connection_limit.get() {
-            return Err(connection_limit_error(limit, plan));
+            return Err(connection_limit_error(limit, plan, context));
         }
         if !self.interrupt.is_triggered() {
-            check_for_stall(plan, &shared, &outcome, &totals)?;
+            check_for_stall(plan, &shared, &outcome, &totals, context)?;
         }
         self.ledger.merge(mem::take(&mut outcome.worker_stats.ledger));
         let entries_per_write = log_stats_before.and_then(|log_stats_before| {
@@ -271,6 +272,7 @@ fn check_for_stall(
     shared: &SharedState,
     outcome: &RunOutcome,
     totals: &IntervalStats,
+    context: &Context,
 ) -> Result<(), CliError> {
     let completed_count = shared.completed_count.load(Ordering::Relaxed);
     let final_stall = shared.window.end.saturating_duration_since(outcome.last_response_at);
@@ -283,7 +285,8 @@ fn check_for_stall(
             completed_count,
             outcome.last_response_at - shared.window.start,
             totals,
-        )),
+        )
+        .hint(format!("`raft-ctl health` shows what is wrong; {}", clean::hint(context)))),
         _ => Ok(()),
     }
 }
@@ -302,17 +305,21 @@ fn stalled_error(completed_count: u64, elapsed: Duration, totals: &IntervalStats
     CliError::new(code, message)
         .detail(format!("{} requests had completed by then", output::format_count(completed_count)))
         .details(format_error_counts(totals))
-        .hint("`raft-ctl health` shows what is wrong; `raft-ctl bench clean` deletes the keys")
 }
 
-fn connection_limit_error(limit: &ConnectionLimit, plan: &BenchPlan) -> CliError {
+fn connection_limit_error(
+    limit: &ConnectionLimit,
+    plan: &BenchPlan,
+    context: &Context,
+) -> CliError {
     let ConnectionLimit { node, message: rejection } = limit;
     let connections = output::pluralize(plan.client_count.into(), "connection", "connections");
     let message = format!("node {node} has no room for {connections}; there is no result");
-    CliError::new(ErrorCode::Busy, message).detail(rejection).hint(
+    CliError::new(ErrorCode::Busy, message).detail(rejection).hint(format!(
         "lower --clients, or raise MaxConnections in raft.ini and the node's file descriptor \
-         limit; `raft-ctl bench clean` deletes the keys",
-    )
+         limit; {}",
+        clean::hint(context)
+    ))
 }
 
 fn generator_error(error: &io::Error) -> CliError {

@@ -1,6 +1,7 @@
 //! Resolves the global options and raft.ini into the endpoints, credentials and client options of a
 //! command.
 
+use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use raft_client::{Client, ClientAuth, ClientError, ClientSetup, Endpoint, Options};
@@ -11,6 +12,7 @@ use crate::client_cache::{ClientCache, ClientGuard};
 use crate::codes::ErrorCode;
 use crate::diagnose;
 use crate::error::CliError;
+use crate::output::{shell_quote, shell_quote_path};
 
 /// The timeout of a command without `--timeout`.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -132,6 +134,11 @@ impl Context {
         result.map_err(|error| diagnose::to_cli_error(&error, self))
     }
 
+    /// See [`command_prefix`].
+    pub fn command_prefix(&self) -> String {
+        command_prefix(&self.global)
+    }
+
     /// The consistency level of reads.
     pub fn consistency(&self) -> raft_wire::Consistency {
         match self.global.consistency.unwrap_or_default() {
@@ -150,6 +157,34 @@ impl Context {
     pub fn timeout_or(&self, default: Duration) -> Duration {
         self.global.timeout.unwrap_or(default)
     }
+}
+
+/// Returns `raft-ctl` with the options of `global` that select the cluster and the user, and with
+/// `--dry-run`. A suggested command that changes something starts with this, or it might change the
+/// default cluster instead.
+pub fn command_prefix(global: &GlobalArgs) -> String {
+    let is_default_file = |path: &Path| {
+        let default = config::find_default_file().and_then(|path| path.canonicalize().ok());
+        default.is_some() && default == path.canonicalize().ok()
+    };
+    // With `--endpoints`, the default file isn't read.
+    let has_endpoints = !global.endpoints.is_empty();
+    let config = global.config.as_deref().filter(|path| has_endpoints || !is_default_file(path));
+    let quote_text = |text: &str| shell_quote(text.as_bytes());
+    let options = [
+        ("-c", config.map(shell_quote_path)),
+        ("-e", has_endpoints.then(|| quote_text(&global.endpoints.join(",")))),
+        ("--ca", global.ca.as_deref().map(shell_quote_path)),
+        ("--node-names", global.node_names.as_deref().map(quote_text)),
+        ("--cert", global.cert.as_deref().map(shell_quote_path)),
+        ("--cert-key", global.cert_key.as_deref().map(shell_quote_path)),
+        ("--token-file", global.token_file.as_deref().map(shell_quote_path)),
+    ];
+    let options: String = options
+        .into_iter()
+        .filter_map(|(name, value)| Some(format!(" {name} {}", value?)))
+        .collect();
+    format!("raft-ctl{options}{}", if global.dry_run { " --dry-run" } else { "" })
 }
 
 fn parse_endpoints(addresses: &[String]) -> Result<Vec<Endpoint>, CliError> {

@@ -215,7 +215,7 @@ pub fn no_leader_error(context: &Context) -> CliError {
     };
     let newest = statuses.iter().max_by_key(|status| status.configuration_index);
     let unlisted_members = context.config.as_ref().zip(newest).and_then(|(config, status)| {
-        describe_unlisted_members(config, status.configuration.members())
+        describe_unlisted_members(config, status.configuration.members(), &context.command_prefix())
     });
     CliError::new(ErrorCode::NoLeader, message)
         .details(details.chain(unlisted_members))

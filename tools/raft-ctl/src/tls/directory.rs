@@ -49,16 +49,19 @@ pub(crate) struct TlsDirectory {
     pub(crate) certificate_names: CertificateNames,
     /// If set, all writes are skipped.
     pub(crate) dry_run: bool,
+    /// The start of a suggested command for this directory.
+    pub(crate) raft_ctl: String,
 }
 
 impl TlsDirectory {
-    pub(crate) fn new(settings: &TlsConfig, dry_run: bool) -> TlsDirectory {
+    pub(crate) fn new(settings: &TlsConfig, dry_run: bool, raft_ctl: String) -> TlsDirectory {
         TlsDirectory {
             path: settings.directory.clone(),
             ca_path: settings.ca_file(),
             revoked_path: settings.revoked_file(),
             certificate_names: settings.names.clone(),
             dry_run,
+            raft_ctl,
         }
     }
 
@@ -239,7 +242,7 @@ impl TlsDirectory {
             Ok(authority)
         } else {
             Err(CliError::usage("the CA has expired")
-                .hint("run `raft-ctl tls renew ca` first; nothing was written"))
+                .hint(format!("run `{} tls renew ca` first; nothing was written", self.raft_ctl)))
         }
     }
 

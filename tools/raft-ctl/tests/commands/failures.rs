@@ -328,7 +328,8 @@ fn failed_import_reports_where_to_resume() {
     let cluster = FakeCluster::start(NodeBehavior::DisconnectAfter(3));
     let output = cluster.run(&["-t", "1s", "import", "--clients", "1", &file, "--json"]);
     assert!([4, 5].contains(&output.code), "{output:?}");
-    let resume_command = format!("'{}' | raft-ctl import -", file.replace('\'', "'\\''"));
+    let resume_command =
+        format!("'{}' | raft-ctl -e 127.0.0.1:PORT import -`", file.replace('\'', "'\\''"));
     assert!(output.stderr.contains(&resume_command), "{}", output.stderr);
     assert!(
         output.stderr.contains("lines are done, including all before line "),

@@ -10,6 +10,7 @@ mod coordination;
 mod debian;
 mod escaped_keys;
 mod failures;
+mod hints;
 mod inspection;
 mod mistakes;
 mod notices;

@@ -186,7 +186,8 @@ fn renew_hint_depends_on_revocation_not_on_file_name() {
         let (_, problem) = problems.iter().find(|(file, _)| file == name).unwrap();
         problem.clone()
     };
-    let revoked = "its certificate was revoked: issue another one (`raft-ctl tls renew node-2`)";
+    let renew = format!("raft-ctl -c {} tls renew node-2", host.path("raft.ini"));
+    let revoked = format!("its certificate was revoked: issue another one (`{renew}`)");
     assert_eq!(problem_for("node-2.pem"), revoked);
     assert!(!problem_for("user-revoked.pem").contains("tls renew"), "{problems:?}");
 }

@@ -324,7 +324,11 @@ impl ClusterStatus {
 
     /// Says what to do about members that the configuration file doesn't list, if there are any.
     pub fn describe_unlisted_members(&self, context: &Context) -> Option<String> {
-        describe_unlisted_members(context.config.as_ref()?, self.members())
+        describe_unlisted_members(
+            context.config.as_ref()?,
+            self.members(),
+            &context.command_prefix(),
+        )
     }
 
     /// Whether the node is a member, as far as the leader knows. Without a leader, any node may be.

@@ -156,7 +156,7 @@ pub(super) fn print_record(
 }
 
 /// Formats a key as arguments that can be pasted into a POSIX shell or into `raft-ctl shell`.
-fn format_key_argument(key: &[u8], context: &Context) -> String {
+pub fn format_key_argument(key: &[u8], context: &Context) -> String {
     let escaped = output::escape_bytes(key);
     let quoted = output::shell_quote(escaped.as_bytes());
     let needs_escaped_flag = escaped.as_bytes() != key && !context.global.escaped;

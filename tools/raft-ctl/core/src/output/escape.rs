@@ -8,6 +8,7 @@ use std::fmt::{self, Write};
 use std::sync::LazyLock;
 
 use anstyle::Style;
+use raft_model::quoting::is_unsafe_char;
 
 /// The Control Sequence Introducer, which starts the escape sequence of a style.
 const CSI: &str = "\x1b[";
@@ -62,22 +63,6 @@ fn replace_unsafe_chars(text: &str, replace: impl Fn(char, &mut String)) -> Cow<
 /// tabs.
 pub fn is_terminal_safe(bytes: &[u8]) -> bool {
     std::str::from_utf8(bytes).is_ok_and(|text| !text.contains(is_unsafe_char))
-}
-
-/// Whether a character controls a terminal, or changes how adjacent characters are displayed. Every
-/// such character fits into a single JSON `\uXXXX` escape.
-#[inline]
-pub(super) fn is_unsafe_char(ch: char) -> bool {
-    match ch {
-        ' '..='~' | '\n' | '\t' => false,
-        // The Arabic letter mark, zero-width characters, and directional marks.
-        '\u{61c}' | '\u{200b}'..='\u{200f}' => true,
-        // Line and paragraph separators, and directional overrides.
-        '\u{2028}'..='\u{202e}' => true,
-        // Invisible operators, directional isolates, and the byte order mark.
-        '\u{2060}'..='\u{206f}' | '\u{feff}' => true,
-        _ => ch.is_control(),
-    }
 }
 
 #[cfg(test)]

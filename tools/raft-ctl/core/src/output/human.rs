@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use raft_model::quoting::is_unsafe_char;
 use unicode_width::UnicodeWidthStr;
 
-use super::escape::{is_terminal_safe, is_unsafe_char};
 use crate::archive::WallTime;
 
 /// Formats a number with commas as thousands separators.
@@ -94,7 +94,14 @@ pub fn wrap_parts(parts: &[String], width: usize) -> Vec<String> {
 pub fn wrap_text(text: &str, indent: usize, width: usize) -> String {
     let mut wrapped = String::new();
     let mut line_width = 0;
-    for (index, word) in text.split(' ').enumerate() {
+    // A command in backticks counts as one word. Pasted with a line break, it would run without its
+    // last arguments.
+    let mut is_in_command = false;
+    let is_word_boundary = move |ch| {
+        is_in_command ^= ch == '`';
+        ch == ' ' && !is_in_command
+    };
+    for (index, word) in text.split(is_word_boundary).enumerate() {
         let word_width = display_width(word);
         if line_width > 0 && line_width + 1 + word_width > width {
             wrapped.push('\n');
@@ -219,21 +226,6 @@ fn decode_chars(bytes: &[u8]) -> impl Iterator<Item = DecodedChar> {
     })
 }
 
-/// Quotes bytes as one argument for a shell.
-pub fn shell_quote(bytes: &[u8]) -> String {
-    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"_-./:@%+=,".contains(byte);
-    match std::str::from_utf8(bytes) {
-        Ok(text) if !text.is_empty() && bytes.iter().all(is_plain) => text.to_owned(),
-        Ok(text) if is_terminal_safe(bytes) && !text.contains(['\n', '\t']) => {
-            format!("'{}'", text.replace('\'', "'\\''"))
-        }
-        _ => {
-            let escaped: String = bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect();
-            format!("$'{escaped}'")
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -281,11 +273,8 @@ mod tests {
     }
 
     #[test]
-    fn shell_quote_preserves_bytes() {
-        assert_eq!(shell_quote(b"user:1"), "user:1");
-        assert_eq!(shell_quote(b"it's"), "'it'\\''s'");
-        assert_eq!(shell_quote(b"\xff\n"), "$'\\xff\\x0a'");
-        assert_eq!(shell_quote(b""), "''");
+    fn commands_are_not_wrapped() {
+        assert_eq!(wrap_text("run `a b  c`, or `d` now", 0, 8), "run\n`a b  c`,\nor `d`\nnow");
     }
 
     #[test]

@@ -23,10 +23,11 @@ pub use escape::{is_terminal_safe, sanitize, sanitize_json, styled};
 pub use human::{
     display_width, escape_bytes, format_ago, format_bytes, format_count, format_duration,
     format_elapsed, format_exact_duration, format_wall_time, pluralize, quote, quote_short,
-    quote_truncated, shell_quote, wrap_parts, wrap_text,
+    quote_truncated, wrap_parts, wrap_text,
 };
 pub use json::{JSON_VERSION, Seconds};
 use raft_ctl_args::OutputFormat;
+pub use raft_model::quoting::{shell_quote, shell_quote_path};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use serde::Serialize;

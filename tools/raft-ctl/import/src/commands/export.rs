@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use raft_commands::redis::typed_scan::{ScanDetail, TypedRecord};
 use raft_ctl_args::{ExportArgs, ExportFormat};
-use raft_ctl_core::commands::scan::{RecordObject, scan_from_args};
+use raft_ctl_core::commands::scan::{RecordObject, format_key_argument, scan_from_args};
 use raft_ctl_core::commands::scanner::KeyScanner;
 use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
@@ -73,7 +73,7 @@ pub fn run(args: &ExportArgs, context: &Context, out: &mut Output) -> Result<Exi
     if let Err(error) = result {
         progress.clear();
         out.flush()?;
-        return Err(add_resume_position(&scanner, error));
+        return Err(add_resume_position(&scanner, error, context));
     }
     printer.retract_partial(out)?;
     let ttl_note = if include_ttl { "" } else { ", without TTLs: --ttl keeps them" };
@@ -135,13 +135,12 @@ impl RecordPrinter {
 }
 
 /// Adds the number of exported keys and the key to resume from to `error`.
-fn add_resume_position(scanner: &KeyScanner<'_>, error: CliError) -> CliError {
+fn add_resume_position(scanner: &KeyScanner<'_>, error: CliError, context: &Context) -> CliError {
     let next_key = scanner.cursor.as_deref().unwrap_or_default();
-    let (relation, option) =
-        if scanner.scan.backward { ("below", "--to") } else { ("equal to or above", "--from") };
+    let option = if scanner.scan.backward { "--to" } else { "--from" };
     error.detail(format!(
-        "{} keys were printed; the next one is {relation} {}: continue with {option}",
+        "{} keys were printed: for the rest, run it again with `{option} {}`, and append the output",
         output::format_count(scanner.keys_read),
-        output::quote(next_key)
+        format_key_argument(next_key, context)
     ))
 }

@@ -1,6 +1,5 @@
 //! `import`: bulk-loads keys from a file or another store.
 
-use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, Instant};
 
 use raft_ctl_args::ImportArgs;
@@ -192,10 +191,11 @@ fn interrupted_error(
         Some("-") => format!("run it again from the start, or from line {resume_line} on"),
         _ if !report.is_splittable => "run it again from the start".to_owned(),
         _ => {
-            let file = output::shell_quote(args.input().as_os_str().as_bytes());
+            let file = output::shell_quote_path(args.input());
             format!(
-                "run it again from the start, or from that line: tail -n +{resume_line} {file} | \
-                 raft-ctl import -"
+                "run it again from the start, or from that line: `tail -n +{resume_line} {file} | \
+                 {} import -`",
+                context.command_prefix()
             )
         }
     };

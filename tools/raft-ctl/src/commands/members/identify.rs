@@ -143,7 +143,7 @@ fn start_hint(addresses: &[Address], leader: &StatusReply) -> String {
             "node {id} was added at {address} before: start it again, with its existing \
              directory, and the change continues; nothing was changed now"
         ),
-        None => "start it first, with a new directory: raft -c raft.ini -n N --join; nothing \
+        None => "start it first, with a new directory: `raft -c raft.ini -n N --join`; nothing \
                  was changed"
             .to_owned(),
     }

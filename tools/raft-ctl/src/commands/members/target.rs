@@ -175,8 +175,9 @@ impl<'a> TargetMembership<'a> {
                 let message =
                     format!("node {id} is already a member, with a different data directory");
                 return Err(CliError::new(ErrorCode::BadMembers, message).hint(format!(
-                    "to replace it with the new node, run `raft-ctl members replace {id}`; nothing \
-                     was changed"
+                    "to replace it with the new node, run `{} members replace {id}`; nothing \
+                     was changed",
+                    self.context.command_prefix()
                 )));
             }
             None => self.upsert(MemberInfo {

@@ -295,7 +295,7 @@ impl<'a> CertificateChecker<'a> {
                 ProblemCause::Expiry | ProblemCause::Revocation => leaf.stem.as_str(),
                 ProblemCause::Other => continue,
             };
-            problem.message += &format!(" (`raft-ctl tls renew {stem}`)");
+            problem.message += &format!(" ({})", self.pki.suggest("renew", &[stem]));
         }
     }
 
@@ -323,7 +323,7 @@ impl<'a> CertificateChecker<'a> {
         if let Some(mut expiry_problem) = credentials.validity().problem(SystemTime::now()) {
             // If raft.ini lists certificate names, the CA is managed by another tool.
             if !self.pki.settings.names.has_rules() {
-                expiry_problem += &format!(" (`raft-ctl tls renew {CA_STEM}`)");
+                expiry_problem += &format!(" ({})", self.pki.suggest("renew", &[CA_STEM]));
             }
             problems.push(expiry_problem);
         }

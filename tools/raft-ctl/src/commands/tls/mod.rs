@@ -17,7 +17,7 @@ use raft_ctl_args::{GlobalArgs, TlsCommand};
 use raft_ctl_core::context;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
-use raft_ctl_core::output::Output;
+use raft_ctl_core::output::{Output, shell_quote};
 use raft_ops::config::{Config, TlsConfig};
 use raft_ops::daemon::disable_core_dumps;
 
@@ -34,7 +34,8 @@ pub(crate) fn run(
     // This process will hold private keys, even that of the CA.
     disable_core_dumps();
     let loaded_config = context::load_config(global)?;
-    let directory = TlsDirectory::new(loaded_config.tls(), global.dry_run);
+    let directory =
+        TlsDirectory::new(loaded_config.tls(), global.dry_run, context::command_prefix(global));
     let settings = loaded_config.tls().clone();
     let gate_files = loaded_config.gate().certificate_files();
     let pki = ClusterPki { directory, config: loaded_config.config, settings, gate_files };
@@ -70,6 +71,13 @@ struct ClusterPki {
 }
 
 impl ClusterPki {
+    /// Formats a `tls` command for the same certificates, to be suggested in a message.
+    fn suggest(&self, subcommand: &str, args: &[impl AsRef<str>]) -> String {
+        let quote = |arg: &str| format!(" {}", shell_quote(arg.as_bytes()));
+        let args: String = args.iter().map(|arg| quote(arg.as_ref())).collect();
+        format!("`{} tls {subcommand}{args}`", self.directory.raft_ctl)
+    }
+
     /// The subject of a certificate for this node or user. Fails if raft.ini wouldn't accept its
     /// name.
     fn member_subject(&self, holder: CertificateSubject) -> Result<Subject, CliError> {
@@ -122,7 +130,7 @@ impl ClusterPki {
             let stems = self.directory.list_stems().unwrap_or_default();
             let message = format!("{} doesn't exist", self.directory.pem_path(stem).display());
             CliError::usage(message).hint(if stems.is_empty() {
-                "`raft-ctl tls init` creates certificates".to_owned()
+                format!("`{} tls init` creates certificates", self.directory.raft_ctl)
             } else {
                 format!("there are {}; nothing was written", stems.join(", "))
             })

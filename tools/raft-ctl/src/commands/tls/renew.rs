@@ -99,6 +99,9 @@ fn renew_authority(validity: Duration, pki: &ClusterPki, out: &mut Output) -> Re
     }
     out.print_line("ca.pem now has the new and the previous CA. Next:")?;
     out.print_line("  1. copy ca.pem to every host")?;
-    out.print_line("  2. `raft-ctl tls renew`, and copy the new certificates")?;
-    out.print_line("  3. `raft-ctl tls revoke ca`, and copy ca.pem again")
+    out.print_line(format!(
+        "  2. `{} tls renew`, and copy the new certificates",
+        directory.raft_ctl
+    ))?;
+    out.print_line(format!("  3. {}, and copy ca.pem again", pki.suggest("revoke", &[CA_STEM])))
 }

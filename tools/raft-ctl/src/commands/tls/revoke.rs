@@ -20,11 +20,12 @@ pub(super) fn run(names: &[String], pki: &ClusterPki, out: &mut Output) -> Resul
     let authority = directory.load_authority()?;
     if directory.read_certificates(CA_STEM)?.is_some_and(|bundle| bundle.len() > 1) {
         // Only the previous CA could revoke the certificates that it signed, and its key is gone.
-        return Err(CliError::usage("the CA rotation isn't finished").hint(
-            "run `raft-ctl tls renew --new-key`, copy the new files to their hosts, then run \
-             `raft-ctl tls revoke ca`, which invalidates all earlier certificates; nothing was \
-             written",
-        ));
+        return Err(CliError::usage("the CA rotation isn't finished").hint(format!(
+            "run {}, copy the new files to their hosts, then run {}, which invalidates all earlier \
+             certificates; nothing was written",
+            pki.suggest("renew", &["--new-key"]),
+            pki.suggest("revoke", &[CA_STEM])
+        )));
     }
     let mut certificates = Vec::new();
     for name in names {
@@ -39,10 +40,10 @@ pub(super) fn run(names: &[String], pki: &ClusterPki, out: &mut Output) -> Resul
     }
     let verb = if directory.dry_run { "would list" } else { "lists" };
     let revoked = pluralize(revoked, "certificate", "certificates");
-    let names = names.join(" ");
+    let renew = pki.suggest("renew", names);
     let text = format!(
-        "revoked.pem {verb} {revoked}. If they are still needed, run `raft-ctl tls renew {names}` \
-         and copy the new certificates and keys first. Then copy revoked.pem to every node."
+        "revoked.pem {verb} {revoked}. If they are still needed, run {renew} and copy the new \
+         certificates and keys first. Then copy revoked.pem to every node."
     );
     out.print_wrapped(&text, 0)
 }
@@ -52,8 +53,9 @@ fn revoke_previous_authorities(pki: &ClusterPki, out: &mut Output) -> Result<(),
     let directory = &pki.directory;
     let ca_certificate = directory.load_authority()?.certificate;
     if directory.read_certificates(CA_STEM)?.is_some_and(|bundle| bundle.len() == 1) {
+        let renew = pki.suggest("renew", &[CA_STEM]);
         return Err(CliError::usage("ca.pem has only one CA")
-            .hint("`raft-ctl tls renew ca` creates the next one; nothing was written"));
+            .hint(format!("{renew} creates the next one; nothing was written")));
     }
     let mut outdated_stems = Vec::new();
     for stem in directory.list_stems()? {
@@ -65,8 +67,8 @@ fn revoke_previous_authorities(pki: &ClusterPki, out: &mut Output) -> Result<(),
     if !outdated_stems.is_empty() {
         let message = format!("{} would no longer be accepted", outdated_stems.join(", "));
         return Err(CliError::usage(message).hint(format!(
-            "run `raft-ctl tls renew {}` and copy the new certificates first; nothing was written",
-            outdated_stems.join(" ")
+            "run {} and copy the new certificates first; nothing was written",
+            pki.suggest("renew", &outdated_stems)
         )));
     }
     directory.write_certificates(CA_STEM, slice::from_ref(&ca_certificate), IfExists::Replace)?;

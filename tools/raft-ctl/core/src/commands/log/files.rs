@@ -182,7 +182,7 @@ impl LogFiles {
         if corruptions.is_empty() {
             return Ok(());
         }
-        let path = output::shell_quote(self.path.as_os_str().as_encoded_bytes());
+        let path = output::shell_quote_path(&self.path);
         let error =
             CliError::new(ErrorCode::Corrupt, format!("{} is damaged", self.path.display()))
                 .details(

@@ -85,10 +85,10 @@ pub(super) fn print_plan(
     if plan.may_lose {
         out.print_wrapped(&archive_advice(plan), 7)?;
     }
-    out.print_wrapped(
-        &format!("next: raft-ctl recover apply --plan {hash} {}", format_apply_args(args)),
-        6,
-    )?;
+    out.print_line(format!(
+        "next: raft-ctl recover apply --plan {hash} {}",
+        format_apply_args(args)
+    ))?;
     out.flush()?;
     log_time::report_entry_skew(plan.last.index, plan.last_time_nanoseconds);
     Ok(())
@@ -194,7 +194,7 @@ fn archive_advice(plan: &RecoveryPlan) -> String {
 
 /// Returns the remaining arguments of the suggested `recover apply` command.
 fn format_apply_args(args: &RecoverPlanArgs) -> String {
-    let quote = |path: &std::path::Path| output::shell_quote(path.as_os_str().as_encoded_bytes());
+    let quote = output::shell_quote_path;
     if args.survivors.iter().all(|path| path.is_dir()) {
         let keep = join_ids(&args.keep, ",");
         let keep = if keep.is_empty() { keep } else { format!("--keep {keep} ") };

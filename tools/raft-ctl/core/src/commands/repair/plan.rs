@@ -121,7 +121,7 @@ pub(super) fn run(directory: &Path, context: &Context, out: &mut Output) -> Resu
     if out.is_json() {
         out.print_json(&plan_json(plan, is_repairable, diagnostics))?
     } else {
-        print_text(&plan, directory, is_repairable, &diagnostics, out)?
+        print_text(&plan, directory, is_repairable, &diagnostics, context, out)?
     }
     Ok(exit)
 }
@@ -200,6 +200,7 @@ fn print_text(
     directory: &Path,
     is_repairable: bool,
     diagnostics: &[String],
+    context: &Context,
     out: &mut Output,
 ) -> Result<(), CliError> {
     if plan.corruptions.is_empty() {
@@ -241,8 +242,8 @@ fn print_text(
         out.print_wrapped(node, 2)?;
     }
     if is_repairable {
-        let directory = directory.display();
-        out.print_line(format!("next: raft-ctl repair apply --plan {} {directory}", plan.hash))?;
+        let (raft_ctl, directory) = (context.command_prefix(), output::shell_quote_path(directory));
+        out.print_line(format!("next: {raft_ctl} repair apply --plan {} {directory}", plan.hash))?;
     } else if plan.need.is_some() {
         let not_now = styled(WARNING_STYLE, "not possible now");
         out.print_wrapped(&format!("{not_now}: no reachable node has it"), 2)?;

@@ -165,8 +165,8 @@ impl NodeConnection {
                 }
                 Err(error) if error.code() == ErrorCode::PermissionDenied => {
                     return Err(error.hint(
-                        "reading a log over the network needs the backup privilege: `raft-ctl \
-                         role set NAME --backup`",
+                        "reading a log over the network needs the backup privilege: connect as a user \
+                         who has it (--token-file, --cert), as in docs/guide/how-to/permissions.md",
                     ));
                 }
                 result => return result,
