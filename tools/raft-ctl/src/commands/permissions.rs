@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raft_client::ClientError;
+use raft_client::{ClientError, RejectionReason};
 use raft_ctl_args::{RoleCommand, RoleSetArgs, UserCommand};
 use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::commands::cluster_status::{
@@ -123,8 +123,16 @@ fn add_user(
     } else {
         format!("done; the user has the roles {}", roles.join(", "))
     };
+    let previous = fetch_previous_permissions(context)?;
+    let old_roles = previous.iter().filter_map(|it| it.user(name)).flat_map(|user| &user.roles);
+    let lost: Vec<&str> =
+        old_roles.map(String::as_str).filter(|old| !roles.contains(old)).collect();
     let roles = roles.into_iter().collect();
-    apply_and_print(&PermissionChange::SetUser { name, roles }, &message, context, out)
+    let exit = apply_and_print(&PermissionChange::SetUser { name, roles }, &message, context, out)?;
+    if !lost.is_empty() {
+        warn_about_loss("`user add` replaces all roles of a user", name, &lost.join(", "), context);
+    }
+    Ok(exit)
 }
 
 fn set_role(args: &RoleSetArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
@@ -153,7 +161,51 @@ fn set_role(args: &RoleSetArgs, context: &Context, out: &mut Output) -> Result<E
         Some(description) => format!("done; the role permits: {description}"),
         None => "done; the role permits nothing".to_owned(),
     };
-    apply_and_print(&PermissionChange::SetRole { name, role }, &message, context, out)
+    let previous = fetch_previous_permissions(context)?;
+    let old_role = previous.iter().flat_map(Permissions::roles).find(|(old, _)| *old == name);
+    let lost = old_role.and_then(|(_, old)| describe_role(&lost_permissions(old, &role)));
+    let exit = apply_and_print(&PermissionChange::SetRole { name, role }, &message, context, out)?;
+    if let Some(lost) = lost {
+        warn_about_loss("`role set` replaces all permissions of a role", name, &lost, context);
+    }
+    Ok(exit)
+}
+
+/// Returns the permissions of `old` that `new` doesn't cover completely.
+fn lost_permissions(old: &Role, new: &Role) -> Role {
+    if new.is_admin() {
+        return Role::default();
+    }
+    let mut lost = if old.is_admin() { Role::admin() } else { Role::default() };
+    for &privilege in Privilege::ALL.iter() {
+        if old.has_privilege(privilege) && !new.has_privilege(privilege) {
+            lost.grant(privilege);
+        }
+    }
+    for right in [AccessRight::Read, AccessRight::Write] {
+        for prefix in old.prefixes(right).filter(|prefix| !new.permits_key(right, prefix)) {
+            lost.permit(prefix, right);
+        }
+    }
+    lost
+}
+
+fn warn_about_loss(cause: &str, name: &str, lost: &str, context: &Context) {
+    let verb = if context.global.dry_run { "would lose" } else { "has lost" };
+    log::warn!("{cause}, so {name} {verb}: {lost}");
+}
+
+/// Reads the permissions that a change is about to replace. Returns `None` if the node rejects the
+/// read, since the change itself then gets the more relevant error.
+fn fetch_previous_permissions(context: &Context) -> Result<Option<Permissions>, CliError> {
+    context.request(|client| match client.permissions() {
+        Err(ClientError::Refused(rejection))
+            if matches!(rejection.reason, RejectionReason::Node { .. }) =>
+        {
+            Ok(None)
+        }
+        result => result.map(|response| Some(response.answer)),
+    })
 }
 
 fn add_token(user: &str, context: &Context, out: &mut Output) -> Result<Exit, CliError> {

@@ -82,3 +82,29 @@ fn unknown_outcome_hints_at_listing_users_and_roles() {
     assert!(stderr.contains("`raft-ctl role ls` show the current users and roles"), "{stderr}");
     assert!(!stderr.contains("--client-id"), "{stderr}");
 }
+
+#[test]
+fn replacing_a_role_or_the_roles_of_a_user_warns_about_what_is_lost() {
+    let cluster = FakeCluster::start(NodeBehavior::Healthy);
+    let warning_of = |line| cluster.run_line(line).expect_code(0).stderr;
+    let loses = |line, lost: &str| {
+        let warning = warning_of(line);
+        assert!(warning.starts_with("warning: ") && warning.ends_with(lost), "{line}: {warning}");
+    };
+    assert_eq!(warning_of("role set app --read a/ --write a/ --monitor"), "");
+    let all = "monitor, read \"a/\", write \"a/\"\n";
+    loses("role set app --backup --dry-run", &format!("would lose: {all}"));
+    loses("role set app --backup --json", &format!("has lost: {all}"));
+    assert_eq!(warning_of("role set app --backup --read a/b"), "");
+    assert_eq!(warning_of("role set app --backup --read a/"), "", "the prefix covers the old one");
+    loses("role set app --backup --read a/b", "has lost: read \"a/\"\n");
+    assert_eq!(warning_of("role set app --admin"), "");
+    loses("role set app --monitor", "has lost: admin\n");
+
+    cluster.run_ok("role set other --backup");
+    assert_eq!(warning_of("user add ann --role app"), "");
+    assert_eq!(warning_of("user add ann --role app,other"), "");
+    loses("user add ann --role other", "has lost: app\n");
+    let stderr = cluster.run_line("user add ann --role none").expect_code(2).stderr;
+    assert!(!stderr.contains("lost"), "{stderr}");
+}
