@@ -40,9 +40,9 @@ pub struct HistoryArgs {
 #[command(
     override_usage = "raft-ctl put [OPTIONS] KEY [VALUE|-|@FILE]",
     after_help = "Without VALUE, or with -, the value is read from standard input, byte for byte. \
-                  Without VALUE, the number of bytes read is printed to standard error. If you \
-                  see it in a script, a variable may be empty: write \"$VALUE\" in quotation \
-                  marks.\n\n\
+                  Without VALUE, the number of bytes read is printed to standard error, or a \
+                  warning if there were none. If you see either in a script, a variable may be \
+                  unset: write \"${VALUE:?}\", which stops the script then.\n\n\
                   The output shows the key's version, which starts at 1 and grows with each write."
 )]
 pub struct PutArgs {

@@ -59,36 +59,47 @@ pub fn validate_key(bytes: &[u8]) -> Result<(), String> {
 pub fn read_value(argument: Option<&OsString>, literal: bool) -> Result<Vec<u8>, CliError> {
     match argument {
         Some(argument) if literal => Ok(argument.as_bytes().to_vec()),
-        _ => read_argument("value", argument),
+        Some(argument) => read_argument(argument),
+        None => {
+            // This may be unintended: a script may have expanded an empty variable.
+            let value = read_stdin()?;
+            if value.is_empty() {
+                log::warn!(
+                    "VALUE is missing and standard input is empty, so the new value is empty: is a \
+                     variable unset? To write an empty value on purpose, pass ''"
+                );
+            } else {
+                note_implicit_read("value", &value);
+            }
+            Ok(value)
+        }
     }
+}
+
+fn note_implicit_read(label: &str, bytes: &[u8]) {
+    let amount = output::pluralize(bytes.len() as u64, "byte", "bytes");
+    output::print_note(&format!("{label} read from standard input: {amount}"));
 }
 
 /// Reads the text of a transaction from the same sources as a value.
 pub fn read_transaction(argument: Option<&OsString>) -> Result<String, CliError> {
+    let bytes = match argument {
+        Some(argument) => read_argument(argument)?,
+        None => read_stdin().inspect(|bytes| note_implicit_read("transaction", bytes))?,
+    };
     let mut text = String::new();
-    match Utf8Reader::new(&read_argument("transaction", argument)?[..]).read_to_string(&mut text) {
+    match Utf8Reader::new(&bytes[..]).read_to_string(&mut text) {
         Ok(_) => Ok(text.trim_start_matches(BYTE_ORDER_MARK).to_owned()),
         Err(_) => Err(CliError::usage("the transaction isn't valid UTF-8; nothing was sent")),
     }
 }
 
-/// Reads the content that an argument refers to. `label` names the content in messages.
-fn read_argument(label: &str, argument: Option<&OsString>) -> Result<Vec<u8>, CliError> {
-    let bytes = match argument.map(|argument| argument.as_bytes()) {
-        Some(b"-") => return read_stdin(),
-        Some(bytes) => bytes,
-        None => {
-            // Print a note, since this may be unintended: a script may have expanded an empty
-            // variable.
-            let bytes = read_stdin()?;
-            let amount = match bytes.len() {
-                0 => format!("nothing, so the {label} is empty"),
-                length => output::pluralize(length as u64, "byte", "bytes"),
-            };
-            output::print_note(&format!("{label} read from standard input: {amount}"));
-            return Ok(bytes);
-        }
-    };
+/// Reads the content that an argument refers to.
+fn read_argument(argument: &OsStr) -> Result<Vec<u8>, CliError> {
+    let bytes = argument.as_bytes();
+    if bytes == b"-" {
+        return read_stdin();
+    }
     match bytes.strip_prefix(b"@") {
         Some(path) => {
             let path = Path::new(OsStr::from_bytes(path));

@@ -110,7 +110,8 @@ fn implicit_read_from_stdin_prints_notice() {
         (
             &["put", "k", "--json"],
             b"",
-            "value read from standard input: nothing, so the value is empty\n",
+            "warning: VALUE is missing and standard input is empty, so the new value is empty: is \
+             a variable unset? To write an empty value on purpose, pass ''\n",
         ),
         (&["put", "k", "-"], value, ""),
         (&["put", "k", ""], value, ""),
