@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rustix::process::{
     Resource, Rlimit, Signal, getrlimit, set_parent_process_death_signal, setrlimit,
 };
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGUSR1, SIGUSR2};
 
 use super::instance::{LuaInstance, ScriptOutcome};
 use super::limits::{MAX_LUA_BYTES, MAX_PROCESS_BYTES, STACK_BYTES};
@@ -62,9 +62,9 @@ fn serve_parent() -> io::Result<()> {
 fn confine_process() -> io::Result<()> {
     // Die with the node. A script that is stuck in a C function wouldn't notice that the pipes have closed.
     set_parent_process_death_signal(Some(Signal::KILL))?;
-    // Ignore these signals. systemd sends them to all processes of a service, and a node that is shutting
-    // down still runs scripts.
-    for signal in [SIGHUP, SIGINT, SIGTERM] {
+    // Ignore these signals. systemd and `pkill` send them to all processes of a service, and a node that is
+    // shutting down still runs scripts.
+    for signal in [SIGHUP, SIGINT, SIGTERM, SIGUSR1, SIGUSR2] {
         signal_hook::flag::register(signal, Arc::default())?;
     }
     // The next two settings are optional, so their errors are ignored.

@@ -18,6 +18,7 @@ mod readable;
 mod recorder;
 mod secrets;
 mod sentences;
+mod signals;
 mod supervised;
 mod systemd;
 mod terminal;
@@ -41,6 +42,7 @@ pub use panic_context::{explain_apply_panic, with_apply_context};
 pub use readable::format_nodes;
 pub use recorder::EventRecorder;
 pub use secrets::disable_core_dumps;
+pub use signals::{ignore_signal, ignore_user_signals};
 pub use supervised::supervisor_history_id;
 pub use supervised::{HISTORY_ID_VARIABLE, SUPERVISOR_PID_VARIABLE, is_supervised};
 pub use systemd::ServiceManager;
@@ -67,10 +69,12 @@ pub fn run(format: LogFormat, program: impl FnOnce(&LineQueue) -> u8) -> ExitCod
     if is_supervised() && !supervised::exit_with_supervisor() {
         return ExitCode::from(exit::CLEAN);
     }
-    let queue = match LineQueue::with_format(io::stderr(), format) {
+    let queue = match ignore_user_signals()
+        .and_then(|()| LineQueue::with_format(io::stderr(), format))
+    {
         Ok(queue) => queue,
         Err(error) => {
-            let message = format!("error: can't start the logging thread: {error}");
+            let message = format!("error: can't set up signals and the logging thread: {error}");
             // If nobody can read this, the exit code still shows the failure.
             let _ = writeln!(io::stderr(), "{message}; nothing was started");
             return ExitCode::from(exit::UNAVAILABLE);

@@ -10,6 +10,7 @@ use raft_test_cluster::harness::{
     Cluster, ClusterSpec, assert_contains, run, wait_for_recovery, wait_until,
 };
 use rustix::fs::{Mode, OFlags};
+use rustix::process::Signal;
 
 use super::s3::mock::{Fault, MockS3};
 use super::{Archive, FIRST_REPORT_MESSAGE, find_files, log_file_containing};
@@ -113,4 +114,17 @@ fn archiver_warnings_have_timestamps() {
     for line in archiver.output().lines() {
         assert!(humantime::parse_rfc3339(line.split(' ').next().unwrap()).is_ok(), "{line}");
     }
+}
+
+#[test]
+fn signals_of_log_rotation_do_not_stop_the_archiver() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let archive = Archive::local().with_short_interval();
+    let mut archiver = archive.start_archiver(&cluster, "");
+    archiver.wait_for_output(FIRST_REPORT_MESSAGE);
+    for signal in [Signal::USR1, Signal::USR2, Signal::HUP] {
+        archiver.signal(signal);
+        archive.put_and_wait(&cluster, &format!("after-{}", signal.as_raw()));
+    }
+    archiver.shut_down();
 }

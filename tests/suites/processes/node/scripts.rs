@@ -205,7 +205,7 @@ fn interpreter_is_sandboxed_and_ignores_shutdown_signals() {
     let shared_files: Vec<_> = shared_files.iter().filter(|path| !path.ends_with("null")).collect();
     let is_pipe = |path: &&PathBuf| path.to_string_lossy().starts_with("pipe:");
     assert!(shared_files.len() == 2 && shared_files.iter().all(is_pipe), "{shared_files:?}");
-    for signal in [Signal::TERM, Signal::INT, Signal::HUP] {
+    for signal in [Signal::TERM, Signal::INT, Signal::HUP, Signal::USR1, Signal::USR2] {
         kill_process(interpreter, signal).unwrap();
         assert_eq!(scripts.assert_healthy(), interpreter);
     }

@@ -290,3 +290,18 @@ fn supervisor_as_pid_1_reaps_orphans_and_stops_on_signal() {
     send_signal(init_pid, Signal::TERM);
     container.expect_exit(0, &["gate_ended how=\"exit 0", "label=A how=\"exit 0"]);
 }
+
+#[test]
+fn signals_of_log_rotation_stop_no_process() {
+    let host = GateHost::new(&ClusterSpec::SINGLE_NODE);
+    let mut supervisor = host.start_serving(raft_command());
+    let (node, gate) = (node_pid(&supervisor, 1), gate_pid(&supervisor));
+    send_signal(node, Signal::USR1);
+    send_signal(node, Signal::USR2);
+    send_signal(gate, Signal::USR1);
+    supervisor.signal(Signal::USR1);
+    // A signal that terminates a process has taken effect before it can reply.
+    assert_eq!(host.query("SET greeting again").unwrap(), "OK");
+    assert_eq!((node_pid(&supervisor, 1), gate_pid(&supervisor)), (node, gate));
+    supervisor.shut_down();
+}

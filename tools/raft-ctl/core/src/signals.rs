@@ -1,7 +1,9 @@
 //! Handles the signals that terminate a command.
 
+use std::io::{self, IsTerminal};
 use std::{fs, process, thread};
 
+use raft_ops::daemon;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use signal_hook::iterator::Signals;
 
@@ -14,10 +16,29 @@ pub fn on_termination(handler: impl FnMut(i32) + Send + 'static) -> Result<(), C
     spawn_handler(&[SIGHUP, SIGINT, SIGQUIT, SIGTERM], handler)
 }
 
-/// Makes SIGINT and SIGTERM exit the process with code 0. This is for commands that run until they
-/// are stopped.
+/// Makes SIGINT and SIGTERM exit the process with code 0, and ignores SIGUSR1 and SIGUSR2. This is
+/// for commands that run until they are stopped.
 pub fn exit_successfully_on_signal() -> Result<(), CliError> {
+    ignore_user_signals()?;
     spawn_handler(&[SIGINT, SIGTERM], |_| process::exit(i32::from(Exit::Success.code())))
+}
+
+/// See [`daemon::ignore_user_signals`].
+pub fn ignore_user_signals() -> Result<(), CliError> {
+    daemon::ignore_user_signals().map_err(handler_error)
+}
+
+/// Ignores SIGHUP, which log rotation sends to a service. On a terminal, it means that the terminal
+/// was closed, and still terminates the process.
+pub(crate) fn ignore_hangup_without_terminal() -> Result<(), CliError> {
+    if io::stderr().is_terminal() || ignored_signals().contains(&SIGHUP) {
+        return Ok(());
+    }
+    daemon::ignore_signal(SIGHUP).map_err(handler_error)
+}
+
+fn handler_error(error: io::Error) -> CliError {
+    CliError::local_io("can't wait for signals", error)
 }
 
 fn spawn_handler(
@@ -29,7 +50,7 @@ fn spawn_handler(
     let result = Signals::new(handled).and_then(|mut signals| {
         thread::Builder::new().spawn(move || signals.forever().for_each(handler))
     });
-    result.map(drop).map_err(|error| CliError::local_io("can't wait for signals", error))
+    result.map(drop).map_err(handler_error)
 }
 
 /// Removes SIGHUP and SIGQUIT from `signals` if they are ignored, since handling them would defeat

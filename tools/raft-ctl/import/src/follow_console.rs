@@ -60,6 +60,7 @@ impl FollowConsole<'_> {
     ) -> Result<FollowConsole<'_>, CliError> {
         let is_stopped = Arc::new(AtomicBool::new(false));
         let stop_flag = Arc::clone(&is_stopped);
+        signals::ignore_user_signals()?;
         signals::on_termination(move |signal| {
             let is_second_signal = stop_flag.swap(true, Ordering::Relaxed);
             if is_second_signal {

@@ -124,7 +124,10 @@ fn streaming_commands_exit_successfully_on_signal() {
                 .unwrap();
             let mut reader = BufReader::new(child.stdout.take().unwrap());
             reader.read_line(&mut String::new()).unwrap();
-            kill_process(Pid::from_child(&child), signal).unwrap();
+            // The first two are ignored. Otherwise they would determine the exit status.
+            for signal in [Signal::USR1, Signal::USR2, signal] {
+                kill_process(Pid::from_child(&child), signal).unwrap();
+            }
             let status = child.wait().unwrap();
             assert_eq!(status.code(), Some(0), "{signal:?} {args:?}: {status}");
         }

@@ -52,6 +52,7 @@ pub struct EventObject<'a> {
 
 pub fn run(args: &WatchArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     // Install the handlers first, so that no signal triggers its default action.
+    crate::signals::ignore_user_signals()?;
     let should_stop = Arc::new(AtomicBool::new(false));
     let is_connecting = Arc::new(AtomicBool::new(true));
     for signal in [SIGINT, SIGTERM] {

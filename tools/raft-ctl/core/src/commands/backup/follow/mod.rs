@@ -73,6 +73,7 @@ fn run_archiver(
     warn_about_retention(args);
     // It is safe to exit at any time, since a file becomes visible only once it is complete.
     signals::exit_successfully_on_signal()?;
+    signals::ignore_hangup_without_terminal()?;
     let handle = ArchiverHandle::start(&args.archive, config, &context)?;
     let first_event = handle.next_event()?;
     // The archive looks new (`after: None`), although the nodes know of one. It is then reported as
