@@ -30,6 +30,13 @@ pub(super) const ARRAY_HINT: &str = "a JSON array, but import takes one object p
 const REDIS_COMMANDS: &str = "a list of Redis commands, such as an append-only file: load it into \
                               Redis, and use `--from redis://HOST:PORT`";
 
+const SUPPORTED_FORMATS: &str = "import takes JSON lines such as \
+    {\"key\":\"user:1\",\"value\":\"ann\"}, a dump.rdb of Redis, or an export of etcd or Consul";
+
+/// The commands with which a file that loads data into Redis usually begins.
+const LOADING_COMMANDS: &str = "SET SETEX PSETEX SETNX MSET HSET HMSET LPUSH RPUSH SADD ZADD XADD \
+                                GEOADD INCR INCRBY DEL SELECT MULTI FLUSHDB FLUSHALL";
+
 /// A kind of binary file, which is recognized by its magic bytes.
 struct BinaryFormat {
     /// Where in the file the magic bytes are.
@@ -143,6 +150,26 @@ pub(super) fn binary_file_hint(line: &[u8]) -> Option<String> {
         from_offset.starts_with(format.magic)
     })?;
     Some(format!("the input is {}", format.description))
+}
+
+/// Returns a hint if this first line of a file looks like Redis commands or CSV.
+pub(super) fn text_file_hint(line: &[u8]) -> Option<String> {
+    // These are binary data, or the remains of a JSON object.
+    if line.contains(&0) || line.windows(2).any(|pair| pair == b"\":") {
+        return None;
+    }
+    let first_word = line.split(|byte| *byte == b' ').next()?;
+    let is_command = |name: &str| name.as_bytes().eq_ignore_ascii_case(first_word);
+    let (format, advice) = if matches!(line, [b'*', b'1'..=b'9', ..]) {
+        ("Redis commands", "send them to raft-gate with `redis-cli -h HOST -p PORT --pipe < FILE`")
+    } else if LOADING_COMMANDS.split(' ').any(is_command) {
+        ("Redis commands", "send them to raft-gate with `redis-cli -h HOST -p PORT < FILE`")
+    } else if line.iter().any(|byte| b",;\t".contains(byte)) {
+        ("CSV or TSV", "convert each row to a JSON line")
+    } else {
+        return None;
+    };
+    Some(format!("the input seems to be {format}, but {SUPPORTED_FORMATS}: {advice}"))
 }
 
 /// Whether a line starts like UTF-16-encoded ASCII, in which every other byte is 0.

@@ -36,6 +36,15 @@ pub(crate) struct LineError {
     pub(crate) reason: String,
 }
 
+/// What the lines so far say about the format of the input.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SeenFormat {
+    Nothing,
+    /// Another text format, which was reported once. Its further lines are skipped.
+    Foreign,
+    JsonLines,
+}
+
 /// Reads lines one by one, and skips empty ones.
 pub(crate) struct LineReader<R> {
     input: Utf8Reader<R>,
@@ -47,6 +56,7 @@ pub(crate) struct LineReader<R> {
     /// Whether any line has ended with a bare carriage return, as on classic Mac OS.
     has_bare_cr: bool,
     pub(super) is_eof: bool,
+    seen_format: SeenFormat,
     collections: CollectionTracker,
     /// A line that was read but not returned yet, because an error about the preceding collection
     /// had to be returned first.
@@ -92,6 +102,7 @@ impl<R: BufRead> LineReader<R> {
             is_after_cr: false,
             has_bare_cr: false,
             is_eof: false,
+            seen_format: SeenFormat::Nothing,
             collections: CollectionTracker::default(),
             pending: None,
         }
@@ -169,11 +180,21 @@ impl<R: BufRead> LineReader<R> {
                 let reason = format!("the line has more than {MAX_LINE_BYTES} bytes");
                 return Ok(Some(Err(LineError { number: self.line_number, reason })));
             }
-            if !text.is_empty() {
-                // The last element of an array may look like a valid line, but be in base64.
-                self.is_eof |= text.starts_with(b"[") && opens_array(text);
-                return Ok(Some(parse_line(text, self.line_number)));
+            let is_json = matches!(text, [b'{' | b'[', ..]);
+            if text.is_empty() || (self.seen_format == SeenFormat::Foreign && !is_json) {
+                continue;
             }
+            if self.seen_format == SeenFormat::Nothing
+                && !is_json
+                && let Some(reason) = format_hints::text_file_hint(text)
+            {
+                self.seen_format = SeenFormat::Foreign;
+                return Ok(Some(Err(LineError { number: self.line_number, reason })));
+            }
+            self.seen_format = SeenFormat::JsonLines;
+            // The last element of an array may look like a valid line, but be in base64.
+            self.is_eof |= text.starts_with(b"[") && opens_array(text);
+            return Ok(Some(parse_line(text, self.line_number)));
         }
     }
 

@@ -10,6 +10,7 @@ mod coordination;
 mod debian;
 mod escaped_keys;
 mod failures;
+mod foreign_files;
 mod hints;
 mod inspection;
 mod mistakes;

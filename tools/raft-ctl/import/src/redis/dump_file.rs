@@ -148,6 +148,10 @@ impl DumpFile {
             }
         };
         match outcome {
+            ValueOutcome::Accepted if key.has_metadata => sink(SourceItem::Unsupported(format!(
+                "a module's metadata of {}; the key can be imported without it",
+                describe_key(key)
+            ))),
             ValueOutcome::Accepted => Ok(()),
             ValueOutcome::Unsupported(reason) => {
                 sink(SourceItem::Unsupported(format!("{}: {reason}", describe_key(key))))

@@ -5,6 +5,7 @@ use std::io::{self, Write};
 
 use bytes::Bytes;
 use raft_commands::redis::DATABASE_COUNT;
+use raft_ctl_core::output;
 
 use super::connection::{RedisConnection, ServerInfo};
 use super::rdb;
@@ -23,6 +24,9 @@ const INITIAL_CURSOR: &str = "0";
 /// The size of the version and checksum at the end of a `DUMP` reply. They follow the value type
 /// and the value, which are encoded as in an RDB file.
 const DUMP_TRAILER_BYTES: u64 = 10;
+
+/// How much of a `DUMP` reply is held in memory. The key's metadata must fit into this.
+const MAX_DUMP_START_BYTES: u64 = 1 << 20;
 
 /// The `PTTL` reply for a missing key. For a key without a TTL, the reply is -1.
 const PTTL_NO_SUCH_KEY: i64 = -2;
@@ -61,10 +65,10 @@ pub(super) fn fetch_keys(
     databases: &[u64],
 ) -> io::Result<File> {
     let mut spool = SpoolFile::new()?;
-    // The header determines whether the parser expects Redis or Valkey value types. The parser
-    // ignores the version.
+    // The header determines whether the parser expects Redis or Valkey value types. Version 0
+    // stands for an unknown one.
     let is_valkey = info.get("server_name") == Some("valkey");
-    let header = if is_valkey { b"VALKEY080" } else { b"REDIS0012" };
+    let header = if is_valkey { b"VALKEY000" } else { b"REDIS0000" };
     spool.write_all(header)?;
     for &database in databases {
         // Some proxies have only database 0, and no SELECT.
@@ -134,14 +138,42 @@ fn copy_key(key: &[u8], reader: &mut impl ReadResp, spool: &mut SpoolFile) -> io
             spool.write_all(&expires_at_ms.to_le_bytes())?;
         }
         // In a file, the key lies between the value type and the value.
-        let mut value_type = [0];
-        reader.read_exact(&mut value_type)?;
-        spool.write_all(&value_type)?;
+        let mut start = vec![0; bytes_to_copy.min(MAX_DUMP_START_BYTES) as usize];
+        reader.read_exact(&mut start)?;
+        let (before_key, value_start) =
+            start.split_at(rdb::value_offset(&start).ok_or_else(|| {
+                let key = output::quote_short(key);
+                io::Error::other(format!("the metadata of the key {key} is malformed or too large"))
+            })?);
+        spool.write_all(before_key)?;
         spool.write_all(&rdb::encode_number(key.len() as u64))?;
         spool.write_all(key)?;
-        reader.copy_to(bytes_to_copy - value_type.len() as u64, spool)?;
+        spool.write_all(value_start)?;
+        reader.copy_to(bytes_to_copy - start.len() as u64, spool)?;
     }
     // Discard the rest of the reply, so that the next reply can be read.
     let remaining_bytes = dump_bytes - bytes_to_copy + CRLF.len() as u64;
     reader.copy_to(remaining_bytes, &mut io::sink())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Seek};
+
+    use super::*;
+
+    #[test]
+    fn key_is_inserted_after_its_metadata_and_value_type() {
+        for before_key in [&b"\0"[..], b"\xf3\x01abcd\x05\x02xy\0\0"] {
+            let dump = [before_key, b"\x01v", &[0; DUMP_TRAILER_BYTES as usize]].concat();
+            let replies =
+                [format!(":-1\r\n${}\r\n", dump.len()).as_bytes(), &dump, b"\r\n"].concat();
+            let mut spool = SpoolFile::new().unwrap();
+            copy_key(b"k", &mut &replies[..], &mut spool).unwrap();
+            let (mut file, mut records) = (spool.finish().unwrap(), Vec::new());
+            file.rewind().unwrap();
+            file.read_to_end(&mut records).unwrap();
+            assert_eq!(records, [before_key, b"\x01k\x01v"].concat());
+        }
+    }
 }

@@ -17,7 +17,7 @@ mod stream;
 mod tests;
 mod value;
 
-use std::io::{Read, Seek};
+use std::io::{Cursor, Read, Seek};
 
 use bytes::Bytes;
 use raft_commands::redis::elements::Element;
@@ -31,8 +31,14 @@ pub(super) use self::input::{CHECKSUM_BYTES, encode_number};
 use self::input::{RdbInput, Result};
 use self::value::RdbDialect;
 
-// The opcodes. A record that begins with any other byte is a key, and that byte is its value type.
+/// Redis numbers its opcodes from 255 downwards, and its value types from 0 upwards. A record that
+/// begins with a byte below this one is a key, and that byte is its value type.
+const MIN_OPCODE: u8 = 128;
 
+/// In Redis: metadata that modules have attached to the next key.
+const OPCODE_KEY_META: u8 = 243;
+/// In Valkey: slots that the server is receiving from another one.
+const OPCODE_SLOT_IMPORT: u8 = 243;
 /// Three numbers: a Redis Cluster slot, its key count, and its count of expiring keys.
 const OPCODE_SLOT_INFO: u8 = 244;
 /// A string: the source code of a function library.
@@ -72,6 +78,10 @@ type ElementCallback<'a> = &'a mut dyn FnMut(MapKind, Element) -> Result<()>;
 pub(super) struct RdbReader<R> {
     input: RdbInput<R>,
     dialect: RdbDialect,
+    /// The version of the format, or 0 if it is unknown.
+    format_version: u32,
+    /// The server that wrote the dump, with its version, if the dump has named it so far.
+    writer: Option<String>,
     /// The number of bytes after `OPCODE_EOF`.
     checksum_bytes: u64,
     /// Whether the dump is the base of an append-only file, whose other parts have later writes.
@@ -97,6 +107,8 @@ pub(super) struct RdbKey {
     pub(super) name: Bytes,
     /// The key's expiry, as a Unix time in milliseconds.
     pub(super) expires_at_ms: Option<i64>,
+    /// Whether modules have attached metadata to the key, which the cluster can't store.
+    pub(super) has_metadata: bool,
     value_type: u8,
 }
 
@@ -113,6 +125,17 @@ pub(super) enum RdbValue {
 /// Whether a file that starts with `prefix` is an RDB file.
 pub(crate) fn is_dump(prefix: &[u8]) -> bool {
     prefix.starts_with(b"REDIS0") || prefix.starts_with(b"VALKEY0")
+}
+
+/// Returns where the value begins in a reply to `DUMP`: after the key's metadata, if any, and the
+/// value type. Returns `None` if `start`, the first part of the reply, doesn't reach that far.
+pub(super) fn value_offset(start: &[u8]) -> Option<usize> {
+    let mut input = RdbInput::new(Cursor::new(start)).ok()?;
+    if input.read_byte().ok()? == OPCODE_KEY_META {
+        input.skip_key_metadata().ok()?;
+        let _value_type = input.read_byte().ok()?;
+    }
+    input.position.try_into().ok()
 }
 
 impl<R: Read + Seek> RdbReader<R> {
@@ -137,9 +160,12 @@ impl<R: Read + Seek> RdbReader<R> {
         }
         let dialect =
             if header.starts_with(b"VALKEY") { RdbDialect::Valkey } else { RdbDialect::Redis };
+        let digits = header.iter().filter_map(|byte| char::from(*byte).to_digit(10));
         let mut reader = RdbReader {
             input,
             dialect,
+            format_version: digits.fold(0, |version, digit| 10 * version + digit),
+            writer: None,
             checksum_bytes: if has_checksum { CHECKSUM_BYTES } else { 0 },
             is_aof_base: aof_marker == Some(AofMarker::Base),
             database: 0,
@@ -171,7 +197,7 @@ impl<R: Read + Seek> RdbReader<R> {
         let input = &mut self.input;
         // An oversized string is read as empty and sets this field, which `read_value` checks.
         input.oversized_string_len = None;
-        let mut expires_at_ms = None;
+        let (mut expires_at_ms, mut has_metadata) = (None, false);
         loop {
             match input.read_byte()? {
                 OPCODE_EOF if input.remaining_bytes() == self.checksum_bytes => {
@@ -192,8 +218,14 @@ impl<R: Read + Seek> RdbReader<R> {
                 OPCODE_AUX => {
                     let name = input.read_string()?;
                     let value = input.read_string()?;
-                    if name == "repl-stream-db" {
-                        self.stream_database = parse_integer(&value).unwrap_or(0);
+                    let version = || output::quote_truncated(&value, MAX_NAME_WIDTH);
+                    match &name[..] {
+                        b"repl-stream-db" => {
+                            self.stream_database = parse_integer(&value).unwrap_or(0);
+                        }
+                        b"redis-ver" => self.writer = Some(format!("Redis {}", version())),
+                        b"valkey-ver" => self.writer = Some(format!("Valkey {}", version())),
+                        _ => {}
                     }
                     // An oversized auxiliary field must not mark the next key as unsupported.
                     input.oversized_string_len = None;
@@ -213,9 +245,15 @@ impl<R: Read + Seek> RdbReader<R> {
                     let library = output::quote_truncated(first_line, MAX_NAME_WIDTH);
                     return Ok(RdbRecord::Unsupported(format!("the function library {library}")));
                 }
+                OPCODE_KEY_META if self.dialect == RdbDialect::Redis => {
+                    input.skip_key_metadata()?;
+                    has_metadata = true;
+                }
+                OPCODE_SLOT_IMPORT => return Err(slot_import_error()),
+                opcode @ MIN_OPCODE.. => return Err(self.unknown_opcode_error(opcode)),
                 value_type => {
-                    let name = input.read_string()?;
-                    let key = RdbKey { database: self.database, name, expires_at_ms, value_type };
+                    let (database, name) = (self.database, input.read_string()?);
+                    let key = RdbKey { database, name, expires_at_ms, has_metadata, value_type };
                     return Ok(RdbRecord::Key(key));
                 }
             }
@@ -231,12 +269,28 @@ impl<R: Read + Seek> RdbReader<R> {
         on_element: ElementCallback<'_>,
     ) -> Result<RdbValue> {
         let Some(value) = self.input.read_value(key.value_type, self.dialect, on_element)? else {
-            return Err(unknown_type_error(key));
+            return Err(unknown_type_error(key).details(self.describe_format()));
         };
         match self.input.oversized_string_len {
             Some(len) => Ok(RdbValue::Unsupported(format!("it holds a string of {len} bytes"))),
             None => Ok(value),
         }
+    }
+
+    /// Builds the error for an unknown opcode. It is fatal, because records have no length prefix.
+    fn unknown_opcode_error(&self, opcode: u8) -> CliError {
+        let message =
+            format!("the dump has a record that this version can't read (opcode {opcode})");
+        CliError::new(ErrorCode::NotImportable, message).details(self.describe_format()).hint(
+            "even --skip-unsupported can't read beyond it. If the format is newer than raft-ctl, \
+             upgrade raft-ctl, or copy the keys to raft-gate with Redis commands",
+        )
+    }
+
+    fn describe_format(&self) -> Option<String> {
+        let writer = self.writer.as_ref().map(|writer| format!(", written by {writer}"));
+        let (version, writer) = (self.format_version, writer.unwrap_or_default());
+        (version > 0).then(|| format!("the dump has RDB format {version}{writer}"))
     }
 }
 
@@ -269,4 +323,12 @@ fn unknown_type_error(key: &RdbKey) -> CliError {
     let message = format!("the key {name} has a type that the cluster lacks ({})", key.value_type);
     CliError::new(ErrorCode::NotImportable, message)
         .hint("the dump can't be read beyond it: delete such keys in Redis first")
+}
+
+/// Builds the error for a dump with incomplete slots. Skipping the record would import their keys,
+/// which may be older than those in the dump of the slots' owner.
+fn slot_import_error() -> CliError {
+    let message = "the dump was saved while slots were being migrated to this server";
+    CliError::new(ErrorCode::NotImportable, message)
+        .hint("save new dumps of all primaries when the migration has ended")
 }

@@ -116,6 +116,15 @@ fn modules_and_oversized_strings_are_reported_and_skipped() {
 }
 
 #[test]
+fn key_with_metadata_keeps_its_expiry() {
+    let expiry = [&[OPCODE_EXPIRE_TIME_MS][..], &7_i64.to_le_bytes()].concat();
+    let metadata = [&[OPCODE_KEY_META][..], b"\x01abcd\x02\x07\0"].concat();
+    let body = [&b"REDIS0013"[..], &expiry, &metadata, b"\0\x01k\x01v\0\x01l\x01w", &[OPCODE_EOF]];
+    let keys = describe_keys(&with_zero_checksum(&body.concat())).unwrap();
+    assert_eq!(keys, ["0/k until 7: v", "0/l: w"]);
+}
+
+#[test]
 fn oversized_aux_field_does_not_affect_next_key() {
     let oversized_string = [encode_number(17 << 20), vec![0; 17 << 20]].concat();
     for name in ["redis-ver", "repl-stream-db"] {

@@ -288,8 +288,26 @@ impl<R: Read + Seek> RdbInput<R> {
 
     /// Skips a module's data, and returns the module's name.
     ///
-    /// Layout: the module id, and a sequence of values, each preceded by a type code.
+    /// Layout: the module id, and its values.
     pub(super) fn skip_module_data(&mut self) -> Result<String> {
+        let id = self.read_number()?;
+        self.skip_module_values()?;
+        Ok(module_name(id))
+    }
+
+    /// Layout: a count, and for each class of metadata four bytes that identify it, and its values.
+    pub(super) fn skip_key_metadata(&mut self) -> Result<()> {
+        const CLASS_ID_BYTES: u64 = 4;
+
+        for _ in 0..self.read_number()? {
+            self.skip_bytes(CLASS_ID_BYTES)?;
+            self.skip_module_values()?;
+        }
+        Ok(())
+    }
+
+    /// Layout: a sequence of values, each preceded by a type code.
+    fn skip_module_values(&mut self) -> Result<()> {
         const END_OF_DATA: u64 = 0;
         const SIGNED: u64 = 1;
         const UNSIGNED: u64 = 2;
@@ -297,10 +315,9 @@ impl<R: Read + Seek> RdbInput<R> {
         const DOUBLE: u64 = 4;
         const TEXT: u64 = 5;
 
-        let id = self.read_number()?;
         loop {
             match self.read_number()? {
-                END_OF_DATA => return Ok(module_name(id)),
+                END_OF_DATA => return Ok(()),
                 SIGNED | UNSIGNED => self.skip_numbers(1)?,
                 FLOAT => self.skip_bytes(size_of::<f32>() as u64)?,
                 DOUBLE => self.skip_bytes(size_of::<f64>() as u64)?,
