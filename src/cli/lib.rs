@@ -263,7 +263,7 @@ fn run_node(args: &CliArgs, open: OpenMachineFn<'_>, output: &LineQueue) -> Resu
     let Some(node) = selected_node(args, &loaded.config, output)? else {
         unreachable!("clap requires a node unless another mode is selected")
     };
-    let config = &loaded.config;
+    let config = &loaded.config.clone();
     let directory = config.data_directory(&node).join(MACHINE_DIRECTORY);
     let machine = open_machine(open, &directory).map_err(report_error)?;
     let source = EventSource::Node { id: node.id, label: node.label.clone() };
@@ -298,7 +298,10 @@ fn run_node(args: &CliArgs, open: OpenMachineFn<'_>, output: &LineQueue) -> Resu
         ..StartOptions::new(machine, loaded, node.id, args.config_path(), args.overrides())
     };
     start_options.settings.ignore_permissions = args.ignore_permissions;
-    let exit_reason = raft_server::run_with_signals(start_options, signals);
+    let mut exit_reason = raft_server::run_with_signals(start_options, signals);
+    if args.host.is_none() {
+        exit_reason = local_host::blame_node_number(exit_reason, config, &node);
+    }
     log.log_exit(exit_reason.code(), &exit_reason);
     // A program with a custom state machine may have had side effects before it got here, so it
     // isn't re-executed.

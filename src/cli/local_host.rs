@@ -7,6 +7,7 @@ use std::path::Path;
 use log::Level;
 use raft_ops::config::{Config, NodeConfig};
 use raft_ops::daemon::LineQueue;
+use raft_server::ExitReason;
 
 /// Whether the node is on this host, that is, whether one of its addresses can be bound here.
 ///
@@ -56,6 +57,27 @@ pub(crate) fn warn_if_unreachable<'a>(
     for warning in nodes.into_iter().filter_map(|node| unreachable_warning(config, node)) {
         output.print_with_level(Level::Warn, &format!("{}: warning: {warning}\n", path.display()));
     }
+}
+
+/// If `node` can't listen because its address isn't on this host, but that of another node is, blames
+/// the node number instead of raft.ini.
+pub(crate) fn blame_node_number(
+    reason: ExitReason,
+    config: &Config,
+    node: &NodeConfig,
+) -> ExitReason {
+    let ExitReason::Listen { address, error } = &reason else { return reason };
+    if error.kind() != io::ErrorKind::AddrNotAvailable || node.listen.is_some() {
+        return reason;
+    }
+    let mut others = config.nodes.iter().filter(|other| other.id != node.id);
+    let Some(local) = others.find(|other| is_local(other).unwrap_or(false)) else { return reason };
+    let (id, local_id) = (node.id, local.id);
+    ExitReason::Unavailable(format!(
+        "cannot listen on {address}: {error}; nothing was changed: this machine has the address of \
+         node {local_id}, not that of node {id}. Start it with -n {local_id}. Only if node {id} \
+         belongs here too, correct its Host in raft.ini"
+    ))
 }
 
 /// Resolves the node's host to the addresses that it listens on without `Listen`. Empty if

@@ -83,6 +83,8 @@ pub(crate) struct BootstrapPlan {
     pub(crate) initial_members: Vec<InitialMember>,
     /// Whether a quorum of the voters may bootstrap the cluster.
     pub(crate) quorum_suffices: bool,
+    /// Whether `--form` decides that. It doesn't with `InMemoryStorage`.
+    pub(crate) quorum_needs_form_flag: bool,
     /// Whether the node only waits to be added to a cluster, and never bootstraps one (`--join`).
     pub(crate) join_only: bool,
     /// The state machine's initial settings, encoded.
@@ -325,7 +327,9 @@ impl Bootstrapper {
                 Some(PEER_JOIN_HINT)
             };
         }
-        let form_flag_would_help = !join_only && !self.needs_all_nodes && self.has_quorum();
+        let form_flag_matters = self.plan.quorum_needs_form_flag && self.plan.cluster_id.is_none();
+        let form_flag_would_help =
+            form_flag_matters && !join_only && !self.needs_all_nodes && self.has_quorum();
         // The hint applies to a founder without `--form`, and to any other node with it.
         (form_flag_would_help && is_founder != self.plan.quorum_suffices).then_some(NEEDS_FORM_HINT)
     }

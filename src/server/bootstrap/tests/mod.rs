@@ -26,6 +26,7 @@ fn plan(node_count: u16, quorum_suffices: bool) -> BootstrapPlan {
         cluster_id: None,
         initial_members: (1..=node_count).map(initial_member).collect(),
         quorum_suffices,
+        quorum_needs_form_flag: true,
         join_only: false,
         settings: vec![7],
         restore_snapshot: None,
@@ -111,6 +112,15 @@ fn both_nodes_of_a_quorum_report_which_needs_the_form_flag() {
         let missing = waiting_node.missing_nodes();
         assert!(missing.iter().any(|node| node.id == id(1) && node.why.contains("--form")));
     }
+}
+
+#[test]
+fn form_flag_is_not_suggested_with_a_fixed_cluster_id() {
+    let plan = BootstrapPlan { cluster_id: Some(ClusterId(4)), ..plan(3, false) };
+    let mut founder = Bootstrapper::new(member(1), plan, Time::ZERO);
+    founder.on_connected(member(2), false, Time::ZERO);
+    let awaited: Vec<_> = founder.missing_nodes().iter().map(|node| node.id).collect();
+    assert_eq!(awaited, [id(3)]);
 }
 
 #[test]

@@ -205,6 +205,7 @@ fn build_bootstrap_plan(
     };
     let mut initial_members: Vec<InitialMember> = config.nodes.iter().map(initial_member).collect();
     initial_members.sort_by_key(|initial_member| initial_member.id);
+    let quorum_needs_form_flag = config.cluster.storage_class != StorageClass::Memory;
     BootstrapPlan {
         cluster_name: config.cluster.name.clone(),
         cluster_id: config.cluster.cluster_id,
@@ -215,8 +216,8 @@ fn build_bootstrap_plan(
         // cluster would lose its restored state.
         quorum_suffices: config.cluster.cluster_id.is_none()
             && restore_info.is_none()
-            && (*mode == BootstrapMode::Quorum
-                || config.cluster.storage_class == StorageClass::Memory),
+            && (*mode == BootstrapMode::Quorum || !quorum_needs_form_flag),
+        quorum_needs_form_flag,
         join_only: matches!(mode, BootstrapMode::Join(_)),
         settings,
         restore_snapshot: restore_info.map(|restore_info| restore_info.id),

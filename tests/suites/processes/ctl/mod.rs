@@ -2,6 +2,7 @@
 
 mod benchmark;
 pub(crate) mod collections;
+mod export;
 mod inspection;
 mod key_history;
 mod log_commits;

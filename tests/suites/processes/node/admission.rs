@@ -8,7 +8,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::TcpListener;
 
 use raft_test_cluster::harness::raw::{self, client_hello_with};
-use raft_test_cluster::harness::{Cluster, ClusterSpec, copy_directory};
+use raft_test_cluster::harness::{Cluster, ClusterSpec, copy_directory, wait_until};
 use raft_wire::{RequestBody, VersionRange};
 
 #[test]
@@ -38,6 +38,38 @@ fn non_local_address_is_distinguished_from_port_in_use() {
     cluster.start_node_with(1, &["--host", "192.0.2.1"]);
     cluster.node(1).expect_exit(75, &["isn't an address of this machine"]);
     assert!(!cluster.data_directory(1).exists());
+}
+
+#[test]
+fn node_started_on_the_host_of_another_names_that_node() {
+    let mut cluster = Cluster::new(&ClusterSpec::default());
+    let mut config = cluster.config();
+    // These addresses belong to a block that is reserved for documentation.
+    for (id, label) in [(1, 'A'), (3, 'C')] {
+        let section = |host: String| format!("[Node.{label}]\nHost = {host}\n");
+        let local_section = section(cluster.address(id).0.to_string());
+        assert!(config.contains(&local_section), "{config}");
+        config = config.replace(&local_section, &section(format!("192.0.2.{id}")));
+    }
+    cluster.write_config(&config);
+    cluster.start_node(3);
+    cluster.node(3).expect_exit(75, &["has the address of node 2", "-n 2"]);
+    assert!(!cluster.data_directory(3).exists());
+}
+
+#[test]
+fn majority_of_in_memory_nodes_bootstraps_without_asking_for_the_form_flag() {
+    let extra_settings = "StorageClass = InMemoryStorage";
+    let mut cluster =
+        Cluster::new(&ClusterSpec { node_count: 5, extra_settings, ..ClusterSpec::DEFAULT });
+    (1..=3).for_each(|id| cluster.start_node(id));
+    wait_until("a leader", || {
+        let statuses: Vec<_> = (1..=3).filter_map(|id| cluster.status(id)).collect();
+        for awaited in statuses.iter().flat_map(|status| &status.waits_for) {
+            assert!(!awaited.why.contains("--form"), "{}", awaited.why);
+        }
+        statuses.iter().any(|status| status.leader.is_some())
+    });
 }
 
 #[test]

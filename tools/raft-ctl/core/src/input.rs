@@ -54,6 +54,15 @@ pub fn validate_key(bytes: &[u8]) -> Result<(), String> {
     }
 }
 
+/// Warns if a prefix seems to be meant as a pattern, as in the `KEYS` command of Redis.
+pub fn warn_if_pattern(prefix: &[u8]) {
+    let Some(star) = prefix.iter().position(|byte| *byte == b'*') else { return };
+    let is_only_trailing = star > 0 && star == prefix.len() - 1;
+    let advice = if is_only_trailing { ": leave out the *" } else { "" };
+    let prefix = output::quote_short(prefix);
+    log::warn!("{prefix} is a prefix, not a pattern, so * matches only itself{advice}");
+}
+
 /// Reads a value from the argument itself, from standard input (`-` or no argument), or from a file
 /// (`@FILE`). With `literal`, the argument is always used as is.
 pub fn read_value(argument: Option<&OsString>, literal: bool) -> Result<Vec<u8>, CliError> {

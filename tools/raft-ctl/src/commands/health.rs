@@ -128,6 +128,15 @@ pub(super) fn print_reminders(
     if let Some(reminder) = cluster.describe_unlisted_members(context) {
         out.print_wrapped(&styled(WARNING_STYLE, reminder), 0)?;
     }
+    let non_members = cluster.listed_nodes().filter(|node| cluster.is_absent_non_member(node));
+    for id in non_members.filter_map(QueriedNode::id) {
+        let reminder = format!(
+            "raft.ini lists node {id}, which isn't a member: delete it there, or start it with \
+             --join and run `{} members add {id}`",
+            context.command_prefix()
+        );
+        out.print_wrapped(&styled(WARNING_STYLE, reminder), 0)?;
+    }
     if let Some(level) = feature_level_cap(cluster) {
         let capped_nodes = cluster.nodes.iter().filter(|node| node.info.held_level.is_some());
         let capped_nodes = capped_nodes.map(QueriedNode::name).collect::<Vec<_>>().join(", ");

@@ -17,6 +17,7 @@ use raft_ctl_core::diagnose;
 use raft_ctl_core::dry_run;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
+use raft_ctl_core::input;
 use raft_ctl_core::output::{self, Blob, JSON_VERSION, Output, Table, WARNING_STYLE, styled};
 use raft_model::events::HealthCode;
 use raft_state::kv::{
@@ -155,6 +156,7 @@ fn set_role(args: &RoleSetArgs, context: &Context, out: &mut Output) -> Result<E
     {
         for prefix in prefixes {
             role.permit(validate_prefix(prefix)?, right);
+            input::warn_if_pattern(prefix.as_bytes());
         }
     }
     let message = match describe_role(&role) {

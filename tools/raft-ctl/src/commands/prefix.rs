@@ -62,6 +62,9 @@ pub(super) fn delete(
         }
         result => result?,
     }
+    if count == 0 {
+        input::warn_if_pattern(prefix);
+    }
     if out.is_json() {
         out.print_json(&json!({
             "v": JSON_VERSION, "outcome": "ok", "dry_run": dry_run, "prefix": Blob(prefix),

@@ -277,13 +277,14 @@ pub(super) fn status_json(cluster: &ClusterStatus, is_healthy: bool) -> StatusJs
 }
 
 fn node_json(cluster: &ClusterStatus, node: &QueriedNode) -> NodeJson {
+    let standing = if cluster.is_absent_non_member(node) { "not a member: " } else { "" };
     let base = NodeJson {
         id: node.raw_id(),
         label: node.label().map(str::to_owned),
         address: node.endpoint.address.to_string(),
         up: node.status().is_some(),
         in_sync: cluster.is_in_sync(node),
-        error: node.down_reason(),
+        error: node.down_reason().map(|reason| format!("{standing}{reason}")),
         file_system_warning: health::file_system_warning(node),
         matched: match_index(cluster, node).map(|matched| matched.0),
         round_trip_seconds: round_trip_time(cluster, node).map(Seconds),

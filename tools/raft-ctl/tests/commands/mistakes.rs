@@ -163,3 +163,20 @@ fn base_of_an_append_only_file_causes_a_warning() {
     assert!(import(base, &dump(1)).contains(&format!("later writes in {later} next to it")));
     assert!(!import("dump.rdb", &dump(0)).contains("later writes"));
 }
+
+#[test]
+fn prefix_that_looks_like_a_pattern_gets_a_warning() {
+    let cluster = FakeCluster::start(NodeBehavior::Healthy);
+    cluster.run_ok("put user:1 ann");
+    for command in ["scan", "scan --json", "get --prefix", "export", "du", "del --prefix"] {
+        let output = cluster.run_line(&format!("{command} user:*")).expect_code(0);
+        output.expect_stderr("not a pattern").expect_stderr("leave out the *");
+    }
+    cluster.run_line("role set app --read user:*").expect_code(0).expect_stderr("not a pattern");
+    let stderr = cluster.run_line("scan *:1").expect_stderr("not a pattern").stderr;
+    assert!(!stderr.contains("leave out"), "{stderr}");
+    cluster.run_ok("put user:* star");
+    for line in ["scan user:*", "scan none:", "del --prefix user:*"] {
+        assert!(!cluster.run_line(line).expect_code(0).stderr.contains("pattern"), "{line}");
+    }
+}

@@ -132,6 +132,21 @@ async function plotsTheLoad() {
   await page.close();
 }
 
+async function fitsALongCommitIndex() {
+  const page = await open(await ui.link());
+  await sees(page, "#summary dt", "Commit index");
+  for (const width of [360, 800, 1280]) {
+    await page.setViewportSize({ width, height: 700 });
+    const overflow = await page.locator("#summary dt:text('Commit index') + dd").evaluate((dd) => {
+      // A restored cluster has such an index.
+      dd.textContent = "1,799,150,000,000,000";
+      return dd.scrollWidth - dd.clientWidth;
+    });
+    assert.equal(overflow, 0, `at ${width} pixels`);
+  }
+  await page.close();
+}
+
 async function showsKeysAsText() {
   const users = Array.from({ length: 120 }, (_, at) => ({ key: `user:${100 + at}`, value: "ann" }));
   await cluster.import([
@@ -280,6 +295,7 @@ try {
   await test("a leader is killed, and the page follows", followsAnElection);
   await test("incidents are ranked, and those that repeat are folded", groupsWhatRepeats);
   await test("the load is plotted, also dark and narrow", plotsTheLoad);
+  await test("a long commit index covers nothing", fitsALongCommitIndex);
   await test("keys are browsed by keyboard, and stay text", showsKeysAsText);
   await test("without a majority, it says why and shows keys", worksWithoutAMajority);
   await test("other sites and users get nothing", admitsNobodyElse);

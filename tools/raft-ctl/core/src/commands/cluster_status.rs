@@ -337,6 +337,12 @@ impl ClusterStatus {
         leader.configuration.members().iter().any(|member| member.id == id)
     }
 
+    /// Whether a node that doesn't respond is only listed in the configuration file: it was removed,
+    /// or never added.
+    pub fn is_absent_non_member(&self, node: &QueriedNode) -> bool {
+        node.response.is_err() && !self.may_be_member(node.id())
+    }
+
     /// What the leader knows about a node.
     pub fn peer_report(&self, id: Option<NodeId>) -> Option<&PeerReport> {
         self.leader()?.peers.iter().find(|peer| Some(peer.member.id) == id)

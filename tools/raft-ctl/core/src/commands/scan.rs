@@ -102,7 +102,7 @@ pub fn run(args: &ScanArgs, context: &Context, out: &mut Output) -> Result<Exit,
         }
         out.flush()
     })?;
-    scanner.warn_if_inconsistent();
+    scanner.print_notes();
     let cursor = scanner.cursor.as_deref();
     if out.is_json() {
         let keys = scanner.keys_read;

@@ -19,8 +19,8 @@ use crate::codes::ErrorCode;
 use crate::context::Context;
 use crate::diagnose;
 use crate::error::CliError;
-use crate::output;
 use crate::staleness::{Staleness, StalenessMeter};
+use crate::{input, output};
 
 /// The maximum number of times that a collection is restarted because it changed during an
 /// interruption.
@@ -39,7 +39,7 @@ enum RequestKind {
     Inspection,
 }
 
-/// The lowest and highest read index of all pages. They differ only after a failover.
+/// The lowest and highest read index of all pages. They differ only if the scan was resumed.
 #[derive(Clone, Copy)]
 struct ReadIndexRange {
     lowest: Index,
@@ -183,16 +183,21 @@ impl<'a> KeyScanner<'a> {
         }
     }
 
-    /// Prints a note if not all keys were read as of the same entry.
-    pub fn warn_if_inconsistent(&self) {
+    /// Explains a surprising result: no keys for a pattern, or keys as of different entries.
+    pub fn print_notes(&self) {
+        if self.keys_read == 0 {
+            input::warn_if_pattern(self.scan.prefix);
+        }
         let Some(ReadIndexRange { lowest, highest }) = self.read_indexes else { return };
         if lowest == highest {
             return;
         }
         let lowest = output::format_count(lowest.0);
         let highest = output::format_count(highest.0);
+        // A node disconnects a client that doesn't read, which looks the same as a failure.
         output::print_note(&format!(
-            "note: a node failed in the middle, so the keys were read between entries {lowest} and \
+            "note: the scan had to be resumed, as happens when its output is read too slowly, it \
+             takes too long, or a node stops. So the keys were read between entries {lowest} and \
              {highest}, not at one moment: of a key that was changed meanwhile, you may see the old \
              or the new value"
         ));

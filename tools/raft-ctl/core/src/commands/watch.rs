@@ -151,7 +151,11 @@ fn key_range(args: &WatchArgs) -> Result<KeyRange, CliError> {
     };
     Ok(match (&args.key, &args.prefix) {
         (Some(key), _) => KeyRange::key(input::parse_key(key)?),
-        (None, Some(prefix)) if !prefix.is_empty() => KeyRange::prefix(input::parse_key(prefix)?),
+        (None, Some(prefix)) if !prefix.is_empty() => {
+            let prefix = input::parse_key(prefix)?;
+            input::warn_if_pattern(prefix);
+            KeyRange::prefix(prefix)
+        }
         _ => KeyRange::between(&bound(&args.from)?, &bound(&args.to)?),
     })
 }

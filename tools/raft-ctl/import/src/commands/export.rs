@@ -81,7 +81,7 @@ pub fn run(args: &ExportArgs, context: &Context, out: &mut Output) -> Result<Exi
         "{} exported{ttl_note}",
         output::pluralize(scanner.keys_read, "key", "keys")
     ));
-    scanner.warn_if_inconsistent();
+    scanner.print_notes();
     if let Some(staleness) = scanner.staleness {
         staleness.print();
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use raft_ctl_core::commands::cluster_status::{ClusterStatus, QueriedNode};
 use raft_ctl_core::output::{
-    self, ERROR_STYLE, SUCCESS_STYLE, Table, WARNING_STYLE, node_cell, or_dash,
+    self, DIM, ERROR_STYLE, SUCCESS_STYLE, Table, WARNING_STYLE, node_cell, or_dash,
 };
 use raft_model::Index;
 use raft_wire::{StatusReply, StatusRole};
@@ -48,6 +48,7 @@ pub(super) fn build_table(cluster: &ClusterStatus, width: usize) -> (Table, Opti
                 (role.name(), Some(WARNING_STYLE))
             }
             Some(role) => (role.name(), None),
+            None if cluster.is_absent_non_member(node) => ("non-member", Some(DIM)),
             None => ("DOWN", Some(ERROR_STYLE)),
         };
         let last_index = match_index(cluster, node).or(status.map(|status| status.durable));

@@ -123,6 +123,8 @@ pub(crate) struct NodeLoad {
     pub(super) label: Option<String>,
     pub(super) up: bool,
     pub(super) role: Option<&'static str>,
+    #[serde(skip)]
+    pub(super) is_absent_non_member: bool,
     /// The node's lag, in entries.
     pub(super) behind: Option<u64>,
     pub(crate) sync_p99_seconds: Option<Seconds>,
@@ -252,6 +254,7 @@ fn node_load(
         label: node.label().map(str::to_owned),
         up: status.is_some(),
         role: status.map(|status| status.role.name()),
+        is_absent_non_member: cluster.is_absent_non_member(node),
         behind: status.map(|status| cluster.lag(status).0),
         sync_p99_seconds: status.and_then(|status| status.sync_p99).map(Seconds),
         reads_per_second: rate("reads"),

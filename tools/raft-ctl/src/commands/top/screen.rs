@@ -71,7 +71,9 @@ fn node_cells(node: &NodeLoad) -> Vec<String> {
     vec![
         node_cell(node.id),
         or_dash(node.label.as_ref(), Clone::clone),
-        node.role.unwrap_or("DOWN").to_owned(),
+        node.role
+            .unwrap_or(if node.is_absent_non_member { "non-member" } else { "DOWN" })
+            .to_owned(),
         or_dash(node.behind, output::format_count),
         or_dash(node.sync_p99_seconds.as_ref(), |sync| output::format_duration(sync.0)),
         or_dash(node.reads_per_second, format_rate),

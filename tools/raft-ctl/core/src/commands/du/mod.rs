@@ -83,7 +83,7 @@ pub fn run(args: &DuArgs, context: &Context, out: &mut Output) -> Result<Exit, C
             staleness.print();
         }
     }
-    scanner.warn_if_inconsistent();
+    scanner.print_notes();
     Ok(Exit::Success)
 }
 
