@@ -13,6 +13,7 @@ ROWS = [
     ("Failover, leader silent, ms", "failover", "Silent (SIGSTOP)", "etcd"),
     ("A node's memory for 500,000 keys, MiB", "memory", "500,000 keys", "Redis"),
 ]
+LOWER_IS_BETTER = ("failover", "memory")
 
 
 def summarize(tables: dict[str, Table]) -> Table:
@@ -33,5 +34,5 @@ def summarize(tables: dict[str, Table]) -> Table:
     for title, name, row, other in ROWS:
         if name in tables:
             cells = [tables[name].cell(row, system) for system in ("raft", other)]
-            rows.append([title, other, *cells, ratio(*cells)])
-    return Table("headline", ["", "Other system", "raft", "Other", "Ratio"], rows, text_columns=2)
+            rows.append([title, other, *cells, ratio(*(cells[::-1] if name in LOWER_IS_BETTER else cells))])
+    return Table("headline", ["", "Other system", "raft", "Other", "Ratio, above 1 if raft is better"], rows, text_columns=2)
