@@ -6,6 +6,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use raft_model::quoting::shell_quote_path;
 use raft_model::{Incarnation, Index, LogId, NodeId};
 
 use super::{IoCause, NoFreeInodesError};
@@ -233,9 +234,9 @@ impl Corruption {
     #[must_use]
     pub fn verify_command(&self) -> String {
         if self.is_in("snapshots") {
-            format!("raft-ctl snapshot verify {}", self.path().display())
+            format!("raft-ctl snapshot verify {}", shell_quote_path(&self.path()))
         } else {
-            format!("raft-ctl log verify {}", self.directory.display())
+            format!("raft-ctl log verify {}", shell_quote_path(&self.directory))
         }
     }
 
