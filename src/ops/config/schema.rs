@@ -78,7 +78,7 @@ pub(super) const STORAGE_KEYS: &[KeySpec<StorageSection>] = &[
         },
         doc: "How entries reach a log file. `auto` copies short appends into the file's memory \
               mapping, and writes the others with `pwritev`. `mapping` copies all of them, which \
-              [costs more CPU time](../benchmarks.md#in-production). The files and their \
+              [costs more CPU time](../benchmarks.md#the-mapping). The files and their \
               durability are the same.",
     },
     KeySpec {
