@@ -64,6 +64,14 @@ impl Histogram {
         self.sum
     }
 
+    /// The upper bound of the lowest bucket that isn't empty.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lowest_bound(&self) -> Option<Duration> {
+        let mut buckets = BUCKET_BOUNDS_NANOS.into_iter().zip(self.counts);
+        buckets.find(|(_, count)| *count > 0).map(|(bound, _)| Duration::from_nanos(bound))
+    }
+
     /// Appends the `# HELP` and `# TYPE` lines of a histogram metric.
     pub fn write_header(metric: Metric, output: &mut String) {
         let Metric { name, help } = metric;

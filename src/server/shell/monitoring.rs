@@ -9,6 +9,7 @@ use bytes::BytesMut;
 use raft_client::tls::Credentials;
 use raft_model::events::LogEvent;
 use raft_model::{ClusterId, Configuration, Epoch, Index, LogTime, Term, Time};
+use raft_ops::metrics::Histogram;
 use raft_wire::{
     AdminRequest, ObservedAddress, Reply, ReplyBody, Request, RequestBody, StatusReply, StatusRole,
 };
@@ -17,7 +18,7 @@ use super::Server;
 use super::parts::observed_addresses::observed_addresses;
 use super::parts::phase::NodePhase;
 use crate::connections::connection::{ConnectionId, ConnectionStage};
-use crate::driver::{ClientId, DriverInput, RequestError};
+use crate::driver::{ClientId, DriverInput, Metrics, RequestError};
 use crate::io_trait::Io;
 use crate::monitoring::http::MonitoringView;
 
@@ -74,6 +75,7 @@ impl<I: Io> Server<I> {
         match (admin_request, &mut response) {
             (AdminRequest::Clients, Ok(lines)) => {
                 lines.extend(self.format_benchmark_settings().into_bytes());
+                lines.extend(self.format_loop_time().into_bytes());
                 lines.extend(self.format_client_stats(client).into_bytes());
             }
             (AdminRequest::LogLevels { set: Some(_) }, Ok(levels)) => {
@@ -101,20 +103,17 @@ impl<I: Io> Server<I> {
         format!("debug_build={debug_build}\nlease_reads={lease_reads}\n")
     }
 
+    fn format_loop_time(&mut self) -> String {
+        let Some(time) = self.io.thread_time() else { return String::new() };
+        let (cpu, wait) = (time.cpu_time.as_secs_f64(), time.run_queue_time.as_secs_f64());
+        format!("loop_cpu_seconds={cpu}\nloop_wait_seconds={wait}\n")
+    }
+
     /// Formats the request totals, followed by the clients with the highest load since the last
     /// call, excluding `requester`. docs/specs/wire-protocol.md describes the format.
     fn format_client_stats(&mut self, requester: ClientId) -> String {
         let NodePhase::Serving(serving) = &mut self.phase else { return String::new() };
-        let metrics = serving.driver.metrics();
-        let (reads, writes) = (metrics.read_latency.count(), metrics.write_latency.count());
-        let read_seconds = metrics.read_latency.sum().as_secs_f64();
-        let write_seconds = metrics.write_latency.sum().as_secs_f64();
-        let mut lines = format!(
-            "reads={reads}\nwrites={writes}\nread_seconds={read_seconds}\nwrite_seconds={write_seconds}\n"
-        );
-        for (id, peer) in &metrics.peers {
-            lines += &format!("heartbeats_{id}={}\n", peer.round_trips.count());
-        }
+        let mut lines = format_totals(&serving.driver.metrics());
         let mut clients: Vec<(u64, ConnectionId, ClientId)> = Vec::new();
         for (id, connection) in self.connections.iter_mut() {
             if let ConnectionStage::Client(client) = connection.stage
@@ -230,4 +229,25 @@ impl<I: Io> Server<I> {
             reasons: self.phase.data_loss_reason(self.local_id).into_iter().collect(),
         }
     }
+}
+
+/// Formats the totals of requests, syncs and heartbeats, and the resource that is overloaded.
+fn format_totals(metrics: &Metrics) -> String {
+    let format_sum = |name: &str, suffix: &str, times: &Histogram| {
+        let (count, seconds) = (times.count(), times.sum().as_secs_f64());
+        format!("{name}s{suffix}={count}\n{name}_seconds{suffix}={seconds}\n")
+    };
+    let mut lines = format_sum("read", "", &metrics.read_latency)
+        + &format_sum("write", "", &metrics.write_latency)
+        + &format_sum("sync", "", &metrics.sync_latency);
+    for (id, peer) in &metrics.peers {
+        lines += &format_sum("heartbeat", &format!("_{id}"), &peer.round_trips);
+    }
+    if let Some(best) = metrics.sync_latency.lowest_bound() {
+        lines += &format!("best_sync_seconds={}\n", best.as_secs_f64());
+    }
+    if let Some(resource) = metrics.overloaded_resource {
+        lines += &format!("overloaded={}\n", resource.as_str());
+    }
+    lines
 }
