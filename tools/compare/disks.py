@@ -65,12 +65,12 @@ def mount(stack: ExitStack, directory: Path, *arguments: object) -> None:
     stack.callback(run, ["umount", directory])
 
 
-def create_disk(stack: ExitStack, directory: Path, megabytes_per_s: int) -> Disk:
+def create_disk(stack: ExitStack, directory: Path, megabytes_per_s: int, flush_us: int) -> Disk:
     image, device = directory / "image", directory / "device"
     device.mkdir(parents=True)
     run(["truncate", "--size", IMAGE_BYTES, image])
     run(["mkfs.ext4", "-q", "-N", 10_000, "-E", "lazy_itable_init=0,lazy_journal_init=0", image])
-    emulator = subprocess.Popen([prepare_emulator(), device, image, str(megabytes_per_s), str(FLUSH_US)])
+    emulator = subprocess.Popen([prepare_emulator(), device, image, str(megabytes_per_s), str(flush_us)])
     stack.callback(emulator.wait, TIMEOUT_S)
     stack.callback(emulator.terminate)
     wait_for((device / "disk").exists, "starting the disk emulator")
@@ -79,10 +79,10 @@ def create_disk(stack: ExitStack, directory: Path, megabytes_per_s: int) -> Disk
 
 
 @contextmanager
-def emulated_disks(nodes: int, megabytes_per_s: int) -> Iterator[list[Disk]]:
-    """Each disk serves one request at a time, and takes `FLUSH_US` for a flush."""
+def emulated_disks(nodes: int, megabytes_per_s: int, flush_us: int = FLUSH_US) -> Iterator[list[Disk]]:
+    """Each disk serves one request at a time."""
     prepare_emulator()
     with ExitStack() as stack:
         parent = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         mount(stack, parent, "-t", "tmpfs", "-o", f"size={(nodes + 1) * IMAGE_BYTES}", "images")
-        yield [create_disk(stack, parent / str(node), megabytes_per_s) for node in range(nodes)]
+        yield [create_disk(stack, parent / str(node), megabytes_per_s, flush_us) for node in range(nodes)]

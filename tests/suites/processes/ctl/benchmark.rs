@@ -232,7 +232,44 @@ fn bench_names_the_connection_limit_instead_of_a_latency() {
         assert_contains(&output.stderr, &["no room for", "limit of 20 clients", "MaxConnections"]);
         assert_eq!(output.expect_code(4), "");
     }
+    // Such a run could end before the surplus clients have failed often.
+    let output = cluster.try_ctl("bench put --clients 24 --depth 1 --requests 5 --no-limits");
+    assert_contains(&output.stderr, &["no room for 24 connections", "limit of 20 clients"]);
     assert_eq!(run_bench(&cluster, "put --requests 100")["ops"], 100);
+}
+
+#[test]
+fn report_records_its_circumstances_and_what_the_user_may_not_see() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let status = cluster.wait_for_leader_status();
+    let report = run_bench(&cluster, "put --requests 200");
+    assert_has_fields(&report, &json!({"tls": false, "permissions": false, "user": null}));
+    let members = json!([{"node": 1, "address": status.address}]);
+    let id = status.cluster.unwrap().to_string();
+    assert_has_fields(&report["cluster"], &json!({"id": id, "name": "test", "members": members}));
+    assert_eq!(report["cluster"]["versions"], json!([status.version]));
+    let date = report["date"].as_str().unwrap();
+    assert!(date.starts_with("20") && date.ends_with('Z'), "{date}");
+    assert!(
+        report["bottleneck"]["evidence"].as_str().unwrap().contains(" of the time"),
+        "{report}"
+    );
+
+    for line in ["role set root --admin", "role set app --read bench: --write bench:"] {
+        cluster.ctl(line);
+    }
+    for name in ["root", "app"] {
+        cluster.ctl(&format!("user add {name} --role {name}"));
+        fs::write(cluster.directory().join(name), cluster.ctl(&format!("user token {name}")))
+            .unwrap();
+    }
+    cluster.ctl("--token-file root user enable root");
+    let report = run_bench(&cluster, "put --requests 200 --token-file app");
+    assert_has_fields(&report, &json!({"permissions": true, "user": "app"}));
+    // On a busy host, the generator is the limit, and needs no permission to see that.
+    let bottleneck = &report["bottleneck"];
+    let is_denied = bottleneck["advice"].as_str().unwrap().contains("monitor privilege");
+    assert!(is_denied || bottleneck["resource"] == "generator", "{bottleneck}");
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::ArgPredicate;
-use clap::{Args, ValueEnum};
+use clap::{ArgAction, Args, ValueEnum};
 use raft_state::kv::MAX_STEPS;
 
 use super::parse;
@@ -42,16 +42,25 @@ impl Workload {
     }
 }
 
+/// The value of `--rate`.
+#[derive(Clone, PartialEq, Debug)]
+pub struct RateList {
+    /// In requests per second. Never empty.
+    pub rates: Vec<f64>,
+    /// Whether this is one number that could also be read as a list, such as `100,200`.
+    pub is_ambiguous: bool,
+}
+
 /// `bench`
 #[derive(Args, Debug)]
 pub struct BenchArgs {
     /// Workload to run
     #[arg(value_enum)]
     pub operation: Workload,
-    /// Number of connections
-    #[arg(long, value_name = "N", default_value_t = 64,
+    /// Number of connections; a list, such as 1,8,64, measures each
+    #[arg(long, value_name = "N", default_value = "64", value_delimiter = ',', action = ArgAction::Set,
           value_parser = clap::value_parser!(u16).range(1..=10_000))]
-    pub clients: u16,
+    pub clients: Vec<u16>,
     /// Number of requests in flight on each connection
     #[arg(long, value_name = "N", default_value_t = 32,
           value_parser = clap::value_parser!(u16).range(1..=10_000))]
@@ -83,9 +92,9 @@ pub struct BenchArgs {
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse::warm_up_time,
           default_value_if("requests", ArgPredicate::IsPresent, "0"))]
     pub warm_up: Duration,
-    /// Send this many requests per second (open loop)
-    #[arg(long, value_name = "N", value_parser = parse::rate)]
-    pub rate: Option<f64>,
+    /// Send this many requests per second (open loop); a list, such as 5k,10k,20k, measures each
+    #[arg(long, value_name = "N", value_parser = parse::rates)]
+    pub rate: Option<RateList>,
     /// Find the highest rate, up to --rate, with a p99 latency within this limit, for example 10ms
     #[arg(long, value_name = "TIME", value_parser = parse::latency)]
     pub max_p99: Option<Duration>,
@@ -120,7 +129,7 @@ pub struct BenchArgs {
     /// Write the latency percentiles to this file, in HdrHistogram format (.hgrm, milliseconds)
     #[arg(long, value_name = "FILE")]
     pub histogram: Option<PathBuf>,
-    /// Plot the latencies to this SVG file
+    /// Plot the latencies to this SVG file: by percentile, or with a list by throughput
     #[arg(long, value_name = "FILE")]
     pub plot: Option<PathBuf>,
     /// Measure the disk that holds this directory (default: DataDirectory, if all nodes run here)

@@ -29,6 +29,7 @@ pub const EXAMPLES: &[&str] = &[
     "log wire capture.bin",
     "bench put --seconds 5s",
     "bench get --rate 20k",
+    "bench put --rate 5k,10k,20k --plot curve.svg",
     "bench put --sequential --requests 1M",
     "health --json",
     "events --since 10m",

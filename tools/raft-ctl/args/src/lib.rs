@@ -39,7 +39,7 @@ pub use backup::{
     ArchiveReadArgs, ArchiveWriteArgs, BackupCommand, BackupExportArgs, BackupLogArgs,
     BackupVerifyArgs, FollowArgs, RestoreArgs, TargetArgs,
 };
-pub use bench::{BenchArgs, Workload};
+pub use bench::{BenchArgs, RateList, Workload};
 pub use check::CheckCommand;
 use clap::{CommandFactory, Parser, Subcommand};
 pub use cluster::{

@@ -6,6 +6,8 @@ use log::Level;
 use raft_ops::config;
 use raft_state::kv::{ExpiryPolicy, MAX_TIME_TO_LIVE};
 
+use super::bench::RateList;
+
 /// Parses a duration with a unit, as in raft.ini. A bare number is rejected: raft.ini reads it as
 /// milliseconds, but on a command line most users mean seconds.
 pub fn duration_with_unit(text: &str) -> Result<Duration, String> {
@@ -130,9 +132,25 @@ pub(super) fn size(text: &str) -> Result<usize, String> {
         .ok_or_else(|| "expected a size, for example 256, 4KiB or 1MiB".to_owned())
 }
 
-/// Parses a rate in requests per second, such as `5000` or `20k`.
-pub(super) fn rate(text: &str) -> Result<f64, String> {
-    count(text).map(|rate| rate as f64)
+/// Parses a rate or a list of rates. Commas between thousands make one number, unless no cluster
+/// could be that fast. A trailing comma makes a list.
+pub(super) fn rates(text: &str) -> Result<RateList, String> {
+    const MAX_GROUPED_RATE: u64 = 9_999_999;
+    let items = text.strip_suffix(',').unwrap_or(text).split(',');
+    let list =
+        items.clone().map(|item| Ok(count(item)? as f64)).collect::<Result<Vec<_>, String>>();
+    // An item with a leading zero belongs to a number.
+    let is_list =
+        text.contains(',') && list.is_ok() && !items.clone().any(|it| it.starts_with('0'));
+    match count(text) {
+        Ok(rate) if !is_list || rate <= MAX_GROUPED_RATE => {
+            Ok(RateList { rates: vec![rate as f64], is_ambiguous: is_list })
+        }
+        Err(_) if list.is_ok() && !is_list => {
+            Err("write the rates of a list as 1000 or 1k".to_owned())
+        }
+        _ => Ok(RateList { rates: list?, is_ambiguous: false }),
+    }
 }
 
 /// Parses a fraction from 0 to 1.
@@ -197,6 +215,22 @@ mod tests {
         assert_eq!((index("161,491"), count("1,000,000")), (Ok(161_491), Ok(1_000_000)));
         for invalid in ["1,5", "1234,567", ",100", "100,", "1,5k"] {
             assert!(index(invalid).is_err() && count(invalid).is_err(), "{invalid}");
+        }
+    }
+
+    #[test]
+    fn rate_with_commas_between_thousands_remains_one_number() {
+        let parse = |text| rates(text).map(|list| (list.rates, list.is_ambiguous)).ok();
+        assert_eq!(parse("20k"), Some((vec![20e3], false)));
+        assert_eq!(parse("20,000"), Some((vec![20e3], false)));
+        assert_eq!(parse("100,000,000"), Some((vec![1e8], false)));
+        assert_eq!(parse("125,500"), Some((vec![125_500.0], true)));
+        assert_eq!(parse("1,125,500"), Some((vec![1_125_500.0], true)));
+        assert_eq!(parse("125,500,"), Some((vec![125.0, 500.0], false)));
+        assert_eq!(parse("100,200,400"), Some((vec![100.0, 200.0, 400.0], false)));
+        assert_eq!(parse("500,1000,2k"), Some((vec![500.0, 1e3, 2e3], false)));
+        for invalid in ["", ",", "1,,2", "5,0", "1,000,2,000", "1,050,2,050", "1k,x"] {
+            assert_eq!(parse(invalid), None, "{invalid}");
         }
     }
 

@@ -1,17 +1,19 @@
 //! Discovers the nodes and settings of the cluster under test.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::net::UdpSocket;
 use std::time::Instant;
 
-use raft_client::{Client, ClientAuth, Endpoint, Options, query_each_node, resolve, survey_with};
+use raft_client::{Client, ClientAuth, Endpoint, Options, resolve, survey_with};
 use raft_ctl_core::context::Context;
 use raft_ctl_core::diagnose;
 use raft_ctl_core::error::CliError;
 use raft_model::{Index, LogTime, NodeId, Term};
-use raft_wire::{AdminRequest, Consistency};
+use raft_wire::Consistency;
+use serde::Serialize;
 
-use super::observer::{ClusterObserver, ObservedNode, STATUS_TIMEOUT};
+use super::counters::CounterSample;
+use super::observer::{ClusterObserver, ClusterView, ObservedNode, STATUS_TIMEOUT};
 use super::plan::{BenchPlan, KEY_PREFIX, RoutingPolicy};
 
 /// The cluster under test.
@@ -26,7 +28,50 @@ pub(super) struct TargetCluster {
     pub(super) is_debug_build: Option<bool>,
     /// Whether the leader can hold a lease. `None` if it doesn't report this.
     pub(super) lease_reads: Option<bool>,
+    pub(super) identity: Option<ClusterIdentity>,
+    /// Whether permissions are enabled. `None` if the node doesn't say.
+    pub(super) has_permissions: Option<bool>,
+    /// The user that the benchmark has authenticated as.
+    pub(super) user: Option<String>,
     pub(super) auth: ClientAuth,
+}
+
+/// Which cluster was measured, as `--json` prints it.
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct ClusterIdentity {
+    name: String,
+    id: Option<String>,
+    feature_level: u32,
+    /// The leader before the first run.
+    leader: Option<u16>,
+    /// The versions of the nodes that responded.
+    versions: BTreeSet<String>,
+    members: Vec<MemberAddress>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+struct MemberAddress {
+    node: u16,
+    address: String,
+}
+
+impl ClusterIdentity {
+    fn from_view(view: &ClusterView) -> Option<ClusterIdentity> {
+        let statuses = view.nodes.iter().filter_map(|node| node.status.as_deref());
+        let status = view.leader().or(statuses.clone().next())?;
+        let members = status.configuration.members().iter();
+        Some(ClusterIdentity {
+            name: status.cluster_name.clone(),
+            id: status.cluster.map(|id| id.to_string()),
+            feature_level: status.feature_level,
+            leader: status.leader.map(NodeId::number),
+            versions: statuses.map(|status| status.version.clone()).collect(),
+            members: Vec::from_iter(members.map(|member| MemberAddress {
+                node: member.id.number(),
+                address: member.address.to_string(),
+            })),
+        })
+    }
 }
 
 /// A sample of the leader's log write counters.
@@ -69,19 +114,25 @@ impl TargetCluster {
         for status in nodes.iter().filter_map(|node| node.status.as_ref()) {
             context.client_options().check_name(&status.cluster_name);
         }
-        let settings_by_node = query_settings(&nodes, context);
         let observer = ClusterObserver::start(nodes, context)
             .map_err(|error| CliError::local_io("can't observe the nodes", error))?;
+        let counters = CounterSample::take(&observer, context);
         let view = observer.view();
         let voter_ids: Vec<NodeId> = view.voter_liveness.keys().copied().collect();
         let voter_count = view.leader().map(|_| voter_ids.len());
         let storage = view.leader().map(|leader| leader.storage.name());
         let lease_reads = view
             .leader()
-            .and_then(|leader| supports_lease_reads(leader.node.id, &voter_ids, &settings_by_node));
+            .and_then(|leader| supports_lease_reads(leader.node.id, &voter_ids, &counters));
+        let identity = ClusterIdentity::from_view(&view);
         drop(view);
         let is_debug_build =
-            settings_by_node.values().map(|settings| settings.is_debug_build).max();
+            counters.nodes.keys().filter_map(|id| counters.flag(*id, "debug_build")).max();
+        let options = Options {
+            consistency: Consistency::Stale,
+            ..context.direct_options(context.endpoints.clone(), STATUS_TIMEOUT)
+        };
+        let users = Client::from_setup(options.with_auth(&context.auth)).known_users(&[]).ok();
         let auth = context.auth.clone();
         Ok(TargetCluster {
             observer,
@@ -90,6 +141,9 @@ impl TargetCluster {
             storage,
             is_debug_build,
             lease_reads,
+            identity,
+            has_permissions: users.as_ref().map(|users| users.answer.is_enabled),
+            user: users.and_then(|users| users.answer.client),
             auth,
         })
     }
@@ -180,46 +234,13 @@ fn unlisted_members(nodes: &[ObservedNode]) -> Vec<Endpoint> {
         .collect()
 }
 
-/// How a node is built and configured.
-#[derive(Clone, Copy)]
-struct NodeSettings {
-    is_debug_build: bool,
-    lease_reads: bool,
-}
-
-impl NodeSettings {
-    /// Parses the `name=0` and `name=1` lines in the response to `AdminRequest::Clients`.
-    fn parse(response: &[u8]) -> Option<NodeSettings> {
-        let text = String::from_utf8_lossy(response);
-        let flag = |name| Some(text.lines().find_map(|line| line.strip_prefix(name))? == "1");
-        Some(NodeSettings {
-            is_debug_build: flag("debug_build=")?,
-            lease_reads: flag("lease_reads=")?,
-        })
-    }
-}
-
-/// Queries the settings of the reachable nodes. Older nodes don't report them, and the user needs
-/// the `monitor` privilege.
-fn query_settings(nodes: &[ObservedNode], context: &Context) -> BTreeMap<NodeId, NodeSettings> {
-    let reachable = nodes.iter().filter(|node| node.status.is_some());
-    let options = context
-        .direct_options(reachable.map(|node| node.endpoint.clone()).collect(), STATUS_TIMEOUT);
-    let query = |client: &mut Client| {
-        NodeSettings::parse(&client.admin_request(&AdminRequest::Clients).ok()?)
-    };
-    let responses = query_each_node(&options, &context.auth, query);
-    responses.into_iter().filter_map(|(endpoint, settings)| endpoint.node.zip(settings)).collect()
-}
-
 /// A lease needs `LeaseReads` on the leader, and on a majority that grants it.
 fn supports_lease_reads(
     leader: NodeId,
     voters: &[NodeId],
-    settings_by_node: &BTreeMap<NodeId, NodeSettings>,
+    counters: &CounterSample,
 ) -> Option<bool> {
-    let may_grant =
-        |id: &&NodeId| settings_by_node.get(id).is_none_or(|settings| settings.lease_reads);
+    let may_grant = |id: &&NodeId| counters.flag(**id, "lease_reads").unwrap_or(true);
     let grant_count = voters.iter().filter(may_grant).count();
-    Some(settings_by_node.get(&leader)?.lease_reads && grant_count > voters.len() / 2)
+    Some(counters.flag(leader, "lease_reads")? && grant_count > voters.len() / 2)
 }

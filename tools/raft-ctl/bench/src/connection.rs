@@ -13,14 +13,17 @@ use mio::{Interest, Registry, Token};
 use raft_client::rules::{self, ConnectionLostError, HandshakeOptions};
 use raft_client::{ConnectionError, ReplyReader, WriteLimit};
 use raft_model::NodeId;
-use raft_wire::{HelloRejection, RejectionCode, ReplyBody};
+use raft_state::kv::Query;
+use raft_wire::{Consistency, HelloRejection, RejectionCode, ReplyBody};
 
-use super::plan::{BenchPlan, DataGenerator};
+use super::plan::{BenchPlan, DataGenerator, KEY_PREFIX};
+use super::pool::MAX_FAILURES_AT_LIMIT;
 use super::request::BenchRequest;
 use super::session::BenchSession;
+use super::shared::ConnectionLimit;
 
-/// The id of the request that opens the session. It never collides with a slot index.
-const OPEN_SESSION_ID: u64 = u64::MAX;
+/// The id of the request that opens the session, or of the probe. It never collides with a slot index.
+const OPENING_ID: u64 = u64::MAX;
 
 /// The backoff after a connection error or a rejected request.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -40,14 +43,14 @@ pub(super) struct BenchConnection {
     write_limit: WriteLimit,
     /// The client session that deduplicates retried writes, if the benchmark uses sessions.
     session: Option<BenchSession>,
-    /// Whether the node has yet to confirm the session.
-    is_opening_session: bool,
+    /// Whether the node has yet to confirm the session, or to answer the probe.
+    awaits_opening_reply: bool,
     /// The node at the other end.
     pub(super) node: Option<NodeId>,
     /// How often the connection has failed since a request on it last succeeded.
     pub(super) failure_count: u32,
     /// The latest rejection for lack of capacity during those failures.
-    pub(super) last_rejection: Option<String>,
+    last_rejection: Option<String>,
 }
 
 impl BenchConnection {
@@ -67,7 +70,7 @@ impl BenchConnection {
             retries: Vec::new(),
             write_limit: WriteLimit::default(),
             session,
-            is_opening_session: false,
+            awaits_opening_reply: false,
             node: None,
             failure_count: 0,
             last_rejection: None,
@@ -79,8 +82,13 @@ impl BenchConnection {
     }
 
     /// Whether the handshake is complete, and any session is confirmed.
-    fn is_ready(&self) -> bool {
-        !self.is_opening_session && self.inner.as_ref().is_some_and(rules::Connection::is_accepted)
+    pub(super) fn is_ready(&self) -> bool {
+        !self.awaits_opening_reply
+            && self.inner.as_ref().is_some_and(rules::Connection::is_accepted)
+    }
+
+    pub(super) fn is_opening(&self) -> bool {
+        self.is_open() && !self.is_ready()
     }
 
     pub(super) fn is_backoff_over(&self, now: Instant) -> bool {
@@ -89,9 +97,7 @@ impl BenchConnection {
 
     /// Whether connecting has taken longer than `timeout`.
     pub(super) fn has_connect_timed_out(&self, now: Instant, timeout: Duration) -> bool {
-        self.inner.is_some()
-            && !self.is_ready()
-            && now.duration_since(self.connect_started_at) > timeout
+        self.is_opening() && now.duration_since(self.connect_started_at) > timeout
     }
 
     pub(super) fn in_flight_count(&self) -> usize {
@@ -129,12 +135,29 @@ impl BenchConnection {
         let result = rules::Connection::new(handshake, node, stream, address.ip());
         let inner = self.inner.insert(result.map_err(io::Error::other)?);
         if let Some(session) = &self.session {
-            inner.channel.queue_command(OPEN_SESSION_ID, timeout, &session.open_command());
-            self.is_opening_session = true;
+            inner.channel.queue_command(OPENING_ID, timeout, &session.open_command());
         }
+        self.awaits_opening_reply = self.session.is_some();
         self.node = node;
         self.connect_started_at = Instant::now();
         Ok(())
+    }
+
+    /// Makes the connection ready only once the node has served a request on it. A node accepts a
+    /// few handshakes beyond its limit, for `status`.
+    pub(super) fn probe(&mut self, timeout: Duration) {
+        if let Some(inner) = self.inner.as_mut().filter(|_| !self.awaits_opening_reply) {
+            let query = Query::Get { keys: vec![KEY_PREFIX] };
+            inner.channel.queue_query(OPENING_ID, timeout, Consistency::Stale, &query);
+            self.awaits_opening_reply = true;
+        }
+    }
+
+    /// The node that keeps rejecting this connection for lack of capacity, if one does.
+    pub(super) fn suspected_limit(&self) -> Option<ConnectionLimit> {
+        let message = self.last_rejection.clone()?;
+        (self.failure_count >= MAX_FAILURES_AT_LIMIT)
+            .then_some(ConnectionLimit { node: self.node?, message })
     }
 
     /// Closes the connection, and returns the requests that were in flight on it.
@@ -222,7 +245,7 @@ impl BenchConnection {
     }
 
     /// Returns the next received reply with its request. The request is `None` for the reply that
-    /// confirms the session.
+    /// confirms the session or answers the probe.
     pub(super) fn read_reply(
         &mut self,
         reader: &mut ReplyReader,
@@ -233,8 +256,8 @@ impl BenchConnection {
             self.record_rejection(result.as_ref().map(|reply| Some(&reply.as_ref()?.body)));
         }
         let Some(reply) = result? else { return Ok(None) };
-        if reply.id == OPEN_SESSION_ID {
-            self.is_opening_session = false;
+        if reply.id == OPENING_ID {
+            self.awaits_opening_reply = false;
             return Ok(Some((None, reply.body)));
         }
         let slot = usize::try_from(reply.id).unwrap_or(usize::MAX);

@@ -7,10 +7,13 @@
 
 #![allow(missing_docs, reason = "this is not a stable API")]
 
+mod bottleneck;
 pub mod check;
 mod clean;
 mod cluster;
 mod connection;
+mod counters;
+mod curve;
 mod interrupt;
 mod latency;
 mod ledger;
@@ -19,6 +22,7 @@ mod observer;
 mod overhead;
 mod plan;
 mod plot;
+mod pool;
 mod print;
 mod report;
 mod request;
@@ -70,8 +74,12 @@ pub fn run(args: &BenchArgs, context: &Context, out: &mut Output) -> Result<Exit
             "note: this writes a file named -; for standard output, use /dev/stdout",
         );
     }
-    let plan = BenchPlan::new(args, context.consistency(), context.timeout())?;
-    let cluster = TargetCluster::discover(&plan, context)?;
+    if let Some(list) = args.rate.as_ref().filter(|list| list.is_ambiguous) {
+        let rate = print::format_rounded(list.rates[0]);
+        output::print_note(&format!("note: {rate} is one rate; for a list, end it with a comma"));
+    }
+    let plans = BenchPlan::for_each_run(args, context.consistency(), context.timeout())?;
+    let cluster = TargetCluster::discover(&plans[0], context)?;
     let context = &cluster.context_with_all_members(context);
     let limits = measure_limits(args, &cluster, context)?;
     let interrupt = InterruptHandler::install()?;
@@ -81,47 +89,123 @@ pub fn run(args: &BenchArgs, context: &Context, out: &mut Output) -> Result<Exit
         interrupt: &interrupt,
         ledger: WriteLedger::default(),
     };
-    if plan.needs_preload() {
-        runner.preload(&plan)?;
+    // More connections preload faster.
+    let widest = plans.iter().max_by_key(|plan| plan.client_count).expect("there are plans");
+    if widest.needs_preload() {
+        runner.preload(widest)?;
     }
+    match &plans[..] {
+        [plan] => run_once(args, plan, &mut runner, &limits, out),
+        _ => run_curve(args, &plans, &mut runner, &limits, out),
+    }
+}
+
+fn run_once(
+    args: &BenchArgs,
+    plan: &BenchPlan,
+    runner: &mut BenchRunner<'_>,
+    limits: &HostLimits,
+    out: &mut Output,
+) -> Result<Exit, CliError> {
     let mut search = args.max_p99.map(RateSearch::new);
     let measurement = match &mut search {
-        Some(search) => search.run(&plan, &mut runner, |step| print::print_step(step, out))?,
-        None => runner.measure(&plan)?,
+        Some(search) => search.run(plan, runner, |step| print::print_step(step, out))?,
+        None => runner.measure(plan)?,
     };
-    let cleanup_hint = clean::hint(context);
-    if measurement.totals.op_count == 0 {
-        let exit = interrupt.exit_code().ok_or_else(|| {
-            // Without errors, the generator may never have got to run.
-            let has_errors = measurement.totals.error_count() > 0;
-            let delays = measurement.generator_stats().warnings.into_iter().filter(|_| !has_errors);
-            runner::all_failed_error(&measurement.totals).details(delays)
-        })?;
-        output::print_note(&format!("interrupted before anything was measured; {cleanup_hint}"));
-        return Ok(exit);
-    }
-    let mut report = BenchReport {
-        interrupted: interrupt.is_triggered(),
-        search,
-        per_second: args.per_second.then(|| measurement.second_summaries.clone()),
-        check: plan
-            .verifies_writes
-            .then(|| verify_writes(&runner.ledger, &plan, context))
-            .transpose()?,
-        ..BenchReport::new(&measurement, &cluster, limits)
+    let Some(report) = build_report(&measurement, runner, limits)? else {
+        return Ok(report_early_interrupt(runner));
     };
+    let per_second = args.per_second.then(|| measurement.second_summaries.clone());
+    let mut report = BenchReport { search, per_second, ..report };
     report.warnings.extend(report.search.as_ref().and_then(RateSearch::warning));
     if out.is_json() {
         out.print_json(&report)?;
     } else {
         report.print(&measurement.second_summaries, out)?;
-        out.print_line(cleanup_hint)?;
+        out.print_line(clean::hint(runner.context))?;
     }
-    write_histogram_and_plot(args, &report, &measurement)?;
-    let exit = exit_code(&report, &interrupt);
-    let Some(error) = runner::mostly_failed_error(&measurement.totals) else { return Ok(exit) };
+    write_file(&args.histogram, || latency::format_hgrm(&measurement.latencies()))?;
+    write_file(&args.plot, || plot::render_svg(&report, &measurement))?;
+    let error = runner::mostly_failed_error(&measurement.totals);
+    finish(exit_code(&report, runner.interrupt), error, out)
+}
+
+/// Runs the plans in turn. If one fails, the results before it are still printed.
+fn run_curve(
+    args: &BenchArgs,
+    plans: &[BenchPlan],
+    runner: &mut BenchRunner<'_>,
+    limits: &HostLimits,
+    out: &mut Output,
+) -> Result<Exit, CliError> {
+    let (mut reports, mut error) = (Vec::new(), None);
+    for plan in plans {
+        let result = runner.measure(plan).and_then(|measurement| {
+            error = runner::mostly_failed_error(&measurement.totals);
+            build_report(&measurement, runner, limits)
+        });
+        match result {
+            Ok(Some(report)) => {
+                if out.is_json() {
+                    out.print_json(&report)?;
+                    out.flush()?;
+                }
+                reports.push(report);
+            }
+            Ok(None) => {}
+            Err(failure) => error = Some(failure),
+        }
+        if error.is_some() || runner.interrupt.is_triggered() {
+            break;
+        }
+    }
+    if reports.is_empty() {
+        return error.map_or_else(|| Ok(report_early_interrupt(runner)), Err);
+    }
+    if !out.is_json() {
+        curve::print_table(&reports, out)?;
+        out.print_line(clean::hint(runner.context))?;
+    }
+    write_file(&args.plot, || curve::render_svg(&reports))?;
+    let exits = Vec::from_iter(reports.iter().map(|report| exit_code(report, runner.interrupt)));
+    let exit = if exits.contains(&Exit::NegativeResult) { Exit::NegativeResult } else { exits[0] };
+    finish(exit, error, out)
+}
+
+/// Returns `None` if an interrupt came before any request had been measured.
+fn build_report(
+    measurement: &Measurement,
+    runner: &BenchRunner<'_>,
+    limits: &HostLimits,
+) -> Result<Option<BenchReport>, CliError> {
+    let Measurement { plan, totals, .. } = measurement;
+    let interrupted = runner.interrupt.is_triggered();
+    if totals.op_count == 0 {
+        // Without errors, the generator may never have got to run.
+        let has_errors = totals.error_count() > 0;
+        let delays = measurement.generator_stats().warnings.into_iter().filter(|_| !has_errors);
+        return if interrupted {
+            Ok(None)
+        } else {
+            Err(runner::all_failed_error(totals).details(delays))
+        };
+    }
+    let check = plan.verifies_writes.then(|| verify_writes(&runner.ledger, plan, runner.context));
+    let report = BenchReport::new(measurement, runner.cluster, limits.clone());
+    Ok(Some(BenchReport { interrupted, check: check.transpose()?, ..report }))
+}
+
+fn report_early_interrupt(runner: &BenchRunner<'_>) -> Exit {
+    let hint = clean::hint(runner.context);
+    output::print_note(&format!("interrupted before anything was measured; {hint}"));
+    runner.interrupt.exit_code().expect("there was an interrupt")
+}
+
+/// Reports an error that follows a result.
+fn finish(exit: Exit, error: Option<CliError>, out: &mut Output) -> Result<Exit, CliError> {
+    let Some(error) = error else { return Ok(exit) };
     out.flush()?;
-    // The report remains the only JSON object.
+    // The reports remain the only JSON objects.
     error.report(false);
     Ok(if exit == Exit::Success { error.exit_code() } else { exit })
 }
@@ -139,21 +223,9 @@ fn exit_code(report: &BenchReport, interrupt: &InterruptHandler) -> Exit {
     })
 }
 
-fn write_histogram_and_plot(
-    args: &BenchArgs,
-    report: &BenchReport,
-    measurement: &Measurement,
-) -> Result<(), CliError> {
-    let write = |path: &Path, text: String| {
-        fs::write(path, text).map_err(|error| CliError::file_io(path, "written", &error))
-    };
-    if let Some(path) = &args.histogram {
-        write(path, latency::format_hgrm(&measurement.latencies()))?;
-    }
-    if let Some(path) = &args.plot {
-        write(path, plot::render_svg(report, measurement))?;
-    }
-    Ok(())
+fn write_file(path: &Option<PathBuf>, render: impl FnOnce() -> String) -> Result<(), CliError> {
+    let Some(path) = path else { return Ok(()) };
+    fs::write(path, render()).map_err(|error| CliError::file_io(path, "written", &error))
 }
 
 fn verify_writes(

@@ -12,6 +12,8 @@ use raft_model::{Index, NodeId, Term};
 use raft_wire::{StatusReply, StatusRole};
 use serde::Serialize;
 
+use super::counters::RoundTrip;
+
 pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often each node's status is queried.
@@ -71,6 +73,12 @@ pub(super) struct ClusterView {
     pub(super) voter_liveness: BTreeMap<NodeId, bool>,
     /// The voters that were down at some time since [`ClusterView::start_run`].
     pub(super) down_during_run: BTreeSet<u16>,
+    /// What a node has said about an overload since then.
+    pub(super) overload_message: Option<String>,
+    /// The durations of the leader's status requests since then: their sum and their number.
+    leader_round_trips: (Duration, u32),
+    /// The shortest of them ever.
+    best_round_trip: Option<Duration>,
     /// The latest term with a known leader.
     term: Term,
     snapshot_index: Index,
@@ -110,8 +118,25 @@ impl ClusterView {
     /// Discards the changes recorded so far.
     pub(super) fn start_run(&mut self) {
         self.changes.clear();
+        (self.overload_message, self.leader_round_trips) = Default::default();
         let down = self.voter_liveness.iter().filter(|(_, is_up)| !**is_up);
         self.down_during_run = down.map(|(node, _)| node.number()).collect();
+    }
+
+    /// The round trip from this host to the leader.
+    pub(super) fn round_trip(&self) -> RoundTrip {
+        let (sum, count) = self.leader_round_trips;
+        let idle = self.best_round_trip.unwrap_or_default().as_secs_f64();
+        RoundTrip { idle, loaded: (sum / count.max(1)).as_secs_f64() }
+    }
+
+    fn record_leader_status(&mut self, status: &StatusReply, elapsed: Duration) {
+        let (sum, count) = self.leader_round_trips;
+        self.leader_round_trips = (sum + elapsed, count + 1);
+        self.best_round_trip = Some(self.best_round_trip.map_or(elapsed, |best| best.min(elapsed)));
+        if let Some(reason) = status.reasons.iter().find(|it| it.has_code(HealthCode::Overloaded)) {
+            self.overload_message = Some(reason.message.clone());
+        }
     }
 
     /// The changes since [`ClusterView::start_run`], with times that count from `origin`.
@@ -213,7 +238,7 @@ impl ClusterObserver {
                         status = client.status().ok();
                     }
                     let Some(view) = view.upgrade() else { return };
-                    ClusterObserver { view }.record_status(position, status);
+                    ClusterObserver { view }.record_status(position, status, sent_at.elapsed());
                     thread::sleep(POLL_INTERVAL);
                 }
             })?;
@@ -221,8 +246,11 @@ impl ClusterObserver {
         Ok(ClusterObserver { view })
     }
 
-    fn record_status(&self, position: usize, status: Option<Box<StatusReply>>) {
+    fn record_status(&self, position: usize, status: Option<Box<StatusReply>>, elapsed: Duration) {
         let mut view = self.view();
+        if let Some(status) = status.as_deref().filter(|it| it.role == StatusRole::Leader) {
+            view.record_leader_status(status, elapsed);
+        }
         let endpoint = view.nodes[position].endpoint.clone();
         view.nodes[position] = ObservedNode::new(endpoint, status);
         view.detect_changes();

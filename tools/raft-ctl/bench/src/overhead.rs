@@ -34,6 +34,10 @@ pub(super) struct CpuUsage {
 }
 
 impl CpuUsage {
+    pub(super) const fn shares(self) -> (f64, f64) {
+        (self.busy_share, self.wait_share)
+    }
+
     /// Keeps the higher of each fraction.
     pub(super) fn merge(&mut self, other: CpuUsage) {
         self.busy_share = self.busy_share.max(other.busy_share);

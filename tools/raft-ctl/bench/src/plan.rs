@@ -67,8 +67,30 @@ pub(super) struct BenchPlan {
 }
 
 impl BenchPlan {
-    pub(super) fn new(
+    /// One plan for each combination of `--clients` and `--rate`, so at least one.
+    pub(super) fn for_each_run(
         args: &BenchArgs,
+        consistency: Consistency,
+        timeout: Duration,
+    ) -> Result<Vec<BenchPlan>, CliError> {
+        let rates = match &args.rate {
+            Some(list) => list.rates.iter().copied().map(Some).collect(),
+            None => vec![None],
+        };
+        let runs =
+            args.clients.iter().flat_map(|clients| rates.iter().map(|rate| (*clients, *rate)));
+        let has_one_result = args.max_p99.is_some() || args.histogram.is_some() || args.per_second;
+        if has_one_result && runs.clone().count() > 1 {
+            let message =
+                "--max-p99, --histogram and --per-second need one --rate and one --clients";
+            return Err(CliError::usage(message));
+        }
+        runs.map(|run| BenchPlan::new(args, run, consistency, timeout)).collect()
+    }
+
+    fn new(
+        args: &BenchArgs,
+        (client_count, rate): (u16, Option<f64>),
         consistency: Consistency,
         timeout: Duration,
     ) -> Result<BenchPlan, CliError> {
@@ -90,7 +112,7 @@ impl BenchPlan {
         };
         let plan = BenchPlan {
             workload: args.operation,
-            client_count: args.clients,
+            client_count,
             pipeline_depth: args.depth,
             key_bytes: args.key_size,
             value_bytes: args.value_size,
@@ -104,9 +126,9 @@ impl BenchPlan {
             request_count: args.requests,
             duration,
             warm_up: args.warm_up,
-            rate: args.rate,
+            rate,
             read_ratio,
-            thread_count: args.threads.min(args.clients),
+            thread_count: args.threads.min(client_count),
             verifies_writes: args.check,
             consistency,
             timeout,
@@ -322,7 +344,8 @@ pub(super) mod tests {
     pub(crate) fn parse_plan(arguments: &str) -> Result<BenchPlan, CliError> {
         let arguments = std::iter::once("bench").chain(arguments.split_whitespace());
         let args = TestCli::try_parse_from(arguments).unwrap().args;
-        BenchPlan::new(&args, Consistency::Linearizable, Duration::from_secs(5))
+        Ok(BenchPlan::for_each_run(&args, Consistency::Linearizable, Duration::from_secs(5))?
+            .remove(0))
     }
 
     #[test]
@@ -393,6 +416,7 @@ pub(super) mod tests {
             ("scan --session", "only reads"),
             ("put --session --depth 1025", "at most 1024"),
             ("watch --value-size 7", "at least 8"),
+            ("put --clients 1,2 --max-p99 1s", "one --clients"),
             ("txn --txn-keys 8 --value-size 1MiB", "at most 7"),
         ] {
             assert!(parse_plan(arguments).unwrap_err().message().ends_with(reason), "{arguments}");

@@ -7,6 +7,7 @@ use raft_ctl_core::output::{
     self, BOLD, DIM, ERROR_STYLE, Output, SUCCESS_STYLE, Table, WARNING_STYLE, or_dash, styled,
 };
 
+use super::bottleneck::Bottleneck;
 use super::latency::LatencySummary;
 use super::observer::{ClusterChange, ClusterEvent};
 use super::report::BenchReport;
@@ -20,7 +21,7 @@ const MAX_LISTED_EVENTS: usize = 8;
 /// The column at which the values start.
 const VALUE_COLUMN: usize = 14;
 
-const CLOSED_LOOP_NOTE: &str = "closed loop: clients wait for replies, so the percentiles hide \
+pub(super) const CLOSED_LOOP_NOTE: &str = "closed loop: clients wait for replies, so the percentiles hide \
                                 stalls of the cluster (coordinated omission); --rate shows them";
 
 impl LatencySummary {
@@ -106,6 +107,7 @@ impl BenchReport {
         self.print_errors(out)?;
         self.print_events(out)?;
         self.print_readback_check(out)?;
+        self.print_bottleneck(out)?;
         self.print_per_second(out)?;
         self.print_limits(out)?;
         if self.closed_loop {
@@ -117,15 +119,27 @@ impl BenchReport {
         Ok(())
     }
 
-    /// Formats the workload parameters as a title line.
-    pub(super) fn format_title(&self) -> String {
-        let nodes = match (self.nodes, self.nodes_down.len()) {
+    pub(super) fn print_bottleneck(&self, out: &mut Output) -> Result<(), CliError> {
+        let Bottleneck { resource, evidence, advice } = &self.bottleneck;
+        let name = styled(BOLD, resource.describe());
+        out.print_wrapped(&format!("  limit       {name}: {evidence}"), VALUE_COLUMN)?;
+        out.print_wrapped(&format!("{:VALUE_COLUMN$}{advice}", ""), VALUE_COLUMN)
+    }
+
+    /// The part of a title about the nodes, with its leading spaces.
+    pub(super) fn format_nodes(&self) -> String {
+        match (self.nodes, self.nodes_down.len()) {
             (None, _) => String::new(),
             (Some(nodes), 0) => format!("  {}", output::pluralize(nodes as u64, "node", "nodes")),
             (Some(nodes), down_count) => {
                 format!("  {} of {nodes} nodes", nodes.saturating_sub(down_count))
             }
-        };
+        }
+    }
+
+    /// Formats the workload parameters as a title line.
+    pub(super) fn format_title(&self) -> String {
+        let nodes = self.format_nodes();
         let rate = self
             .rate
             .map_or(String::new(), |rate| format!("  {}/s requested", format_rounded(rate)));
@@ -280,7 +294,7 @@ impl BenchReport {
         )
     }
 
-    fn print_readback_check(&self, out: &mut Output) -> Result<(), CliError> {
+    pub(super) fn print_readback_check(&self, out: &mut Output) -> Result<(), CliError> {
         let Some(check) = &self.check else { return Ok(()) };
         let keys = output::pluralize(check.keys, "key", "keys");
         if check.is_ok() {
@@ -361,11 +375,11 @@ fn format_range(
     format!("{min} to {max}")
 }
 
-fn format_rounded(value: f64) -> String {
+pub(super) fn format_rounded(value: f64) -> String {
     output::format_count(value.round() as u64)
 }
 
-fn format_micros(micros: f64) -> String {
+pub(super) fn format_micros(micros: f64) -> String {
     output::format_duration(Duration::from_secs_f64(micros / 1e6))
 }
 

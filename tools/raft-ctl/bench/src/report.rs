@@ -1,13 +1,15 @@
 //! Builds the benchmark report from a measurement. Its fields define the `--json` output.
 
 use std::collections::BTreeMap;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use raft_ctl_args::Workload;
 use raft_ctl_core::output;
 use raft_wire::Consistency;
 use serde::Serialize;
 
-use super::cluster::TargetCluster;
+use super::bottleneck::Bottleneck;
+use super::cluster::{ClusterIdentity, TargetCluster};
 use super::latency::LatencySummary;
 use super::ledger::VerificationResult;
 use super::limits::{DiskLimits, LoopbackLimits, round_to_tenth};
@@ -88,6 +90,32 @@ pub(super) struct BenchReport {
     /// With `--max-p99`, the search for the highest rate that stays within the limit.
     pub(super) search: Option<RateSearch>,
     pub(super) per_second: Option<Vec<SecondSummary>>,
+    pub(super) bottleneck: Bottleneck,
+    #[serde(flatten)]
+    pub(super) circumstances: Circumstances,
+}
+
+/// When and where the result was measured.
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct Circumstances {
+    date: String,
+    cluster: Option<ClusterIdentity>,
+    tls: bool,
+    permissions: Option<bool>,
+    user: Option<String>,
+}
+
+impl Circumstances {
+    fn new(started_at: SystemTime, cluster: &TargetCluster) -> Circumstances {
+        let since_epoch = started_at.duration_since(UNIX_EPOCH).unwrap_or_default();
+        Circumstances {
+            date: output::format_wall_time(since_epoch.as_nanos() as u64),
+            cluster: cluster.identity.clone(),
+            tls: cluster.auth.validity().is_some(),
+            permissions: cluster.has_permissions,
+            user: cluster.user.clone(),
+        }
+    }
 }
 
 /// The number of watchers, and of the events that they received.
@@ -200,6 +228,8 @@ impl BenchReport {
             warnings: Vec::new(),
             search: None,
             per_second: None,
+            bottleneck: measurement.bottleneck(),
+            circumstances: Circumstances::new(measurement.started_at, cluster),
         };
         BenchReport { warnings: report.collect_warnings(plan), ..report }
     }

@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 use std::sync::atomic::Ordering;
 use std::thread::{self, Scope, ScopedJoinHandle};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 use std::{io, mem};
 
 use hdrhistogram::Histogram;
@@ -15,15 +15,18 @@ use raft_ctl_core::progress::Progress;
 use raft_model::Index;
 use raft_wire::Consistency;
 
+use super::bottleneck::{Bottleneck, RunFigures};
 use super::clean;
 use super::cluster::{TargetCluster, read_log_time};
+use super::counters::{ClusterLoad, CounterSample, MissingLoad, RoundTrip};
 use super::interrupt::InterruptHandler;
 use super::ledger::WriteLedger;
 use super::observer::ClusterEvent;
 use super::overhead::{CpuSample, GeneratorStats};
 use super::plan::BenchPlan;
+use super::pool::{ConnectError, ConnectionPool};
 use super::shared::{ConnectionLimit, SharedState};
-use super::timeline::{IntervalStats, SecondSummary, Timeline};
+use super::timeline::{IntervalStats, LatencyKind, SecondSummary, Timeline};
 use super::watchers::Watcher;
 use super::worker::{Worker, WorkerStats};
 
@@ -33,6 +36,9 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// The cluster counts as down if it has been unresponsive for longer than this at the end of a
 /// measurement.
 const MAX_FINAL_STALL: Duration = Duration::from_secs(2);
+
+/// The cluster keeps up with a rate if its throughput reaches this fraction of the rate.
+const MIN_THROUGHPUT_RATIO: f64 = 0.95;
 
 /// The result of one run.
 pub(super) struct Measurement {
@@ -46,6 +52,10 @@ pub(super) struct Measurement {
     pub(super) nodes_down: Vec<u16>,
     /// The average number of entries in each write of the leader's log.
     pub(super) entries_per_write: Option<f64>,
+    pub(super) started_at: SystemTime,
+    load: Result<ClusterLoad, MissingLoad>,
+    round_trip: RoundTrip,
+    overload_message: Option<String>,
 }
 
 impl Measurement {
@@ -56,6 +66,32 @@ impl Measurement {
     pub(super) fn generator_stats(&self) -> GeneratorStats {
         let WorkerStats { overhead, duration, .. } = &self.worker_stats;
         GeneratorStats::new(overhead, self.plan.thread_count, *duration, &self.latencies())
+    }
+
+    /// Whether the throughput reached `rate`, or nearly.
+    pub(super) fn has_reached(&self, rate: f64) -> bool {
+        // The last request may still be in flight at the end.
+        self.per_second(self.totals.op_count + 1) >= rate * MIN_THROUGHPUT_RATIO
+    }
+
+    pub(super) fn bottleneck(&self) -> Bottleneck {
+        let plan = &self.plan;
+        let max_in_flight = u64::from(plan.client_count) * u64::from(plan.pipeline_depth);
+        let rate = self.per_second(self.totals.op_count);
+        let latency = self.totals.latencies(&[LatencyKind::Read, LatencyKind::Write]).mean() / 1e9;
+        let write_bytes = plan.keys_per_request as usize * (plan.key_bytes + plan.value_bytes);
+        let figures = RunFigures {
+            has_kept_up: plan.rate.is_some_and(|rate| self.has_reached(rate)),
+            max_in_flight,
+            // An open loop's latency includes the wait for a free slot. Little's law bounds the rest.
+            request_time: latency.min(max_in_flight as f64 / rate),
+            written_bytes_per_second: rate * (1.0 - plan.read_ratio) * write_bytes as f64,
+            generator: self.worker_stats.overhead.cpu.shares(),
+            round_trip: self.round_trip,
+            health_message: self.overload_message.clone(),
+            load: self.load,
+        };
+        figures.find_bottleneck()
     }
 
     /// Converts a count into a rate over the measured period.
@@ -107,14 +143,14 @@ impl BenchRunner<'_> {
     fn run(&mut self, plan: &BenchPlan) -> Result<Measurement, CliError> {
         let BenchRunner { cluster, context, .. } = *self;
         let watchers = Watcher::open_all(plan, cluster, context)?;
-        let session_opened_at =
-            plan.uses_sessions.then(|| read_log_time(Consistency::Linearizable, context));
+        let pools = self.connect(plan)?;
+        let counters_before = CounterSample::take(&cluster.observer, context);
         let log_stats_before = cluster.log_write_stats(context).filter(|_| plan.has_writes());
         cluster.observer.view().start_run();
-        let shared = SharedState::new(plan, session_opened_at.transpose()?);
+        let (shared, started_at) = (SharedState::new(plan), SystemTime::now());
         shared.should_stop.store(self.interrupt.is_triggered(), Ordering::Relaxed);
         let mut timeline = Timeline::new(plan.latency_kinds());
-        let outcome = self.run_threads(plan, &shared, watchers, &mut timeline);
+        let outcome = self.run_threads(plan, &shared, pools, watchers, &mut timeline);
         let mut outcome = outcome.map_err(|error| generator_error(&error))?;
         let (totals, second_summaries) = timeline.finish();
         if let Some(limit) = shared.connection_limit.get() {
@@ -123,6 +159,9 @@ impl BenchRunner<'_> {
         if !self.interrupt.is_triggered() {
             check_for_stall(plan, &shared, &outcome, &totals, context)?;
         }
+        let duration = plan.warm_up + outcome.worker_stats.duration;
+        let load =
+            CounterSample::take(&cluster.observer, context).load_since(&counters_before, duration);
         self.ledger.merge(mem::take(&mut outcome.worker_stats.ledger));
         let entries_per_write = log_stats_before.and_then(|log_stats_before| {
             cluster.log_write_stats(context)?.entries_per_write(log_stats_before)
@@ -137,6 +176,28 @@ impl BenchRunner<'_> {
             cluster_events: view.events(shared.window.warm_up_end),
             nodes_down: view.down_during_run.iter().copied().collect(),
             entries_per_write,
+            started_at,
+            load,
+            round_trip: view.round_trip(),
+            overload_message: view.overload_message.clone(),
+        })
+    }
+
+    /// Opens the connections of all workers.
+    fn connect<'p>(&'p self, plan: &'p BenchPlan) -> Result<Vec<ConnectionPool<'p>>, CliError> {
+        let _progress = Progress::spinner("connecting");
+        let session_opened_at =
+            plan.uses_sessions.then(|| read_log_time(Consistency::Linearizable, self.context));
+        let session_opened_at = session_opened_at.transpose()?;
+        let open_pool = |worker_id| {
+            let pool = ConnectionPool::new(worker_id, plan, self.cluster, session_opened_at);
+            let mut pool = pool.map_err(ConnectError::Local)?;
+            pool.open_all(|| self.interrupt.is_triggered()).map(|()| pool)
+        };
+        (0..plan.thread_count).map(open_pool).collect::<Result<_, _>>().map_err(|error| match error
+        {
+            ConnectError::Limit(limit) => connection_limit_error(&limit, plan, self.context),
+            ConnectError::Local(error) => generator_error(&error),
         })
     }
 
@@ -144,11 +205,12 @@ impl BenchRunner<'_> {
         &self,
         plan: &BenchPlan,
         shared: &SharedState,
+        pools: Vec<ConnectionPool<'_>>,
         watchers: Vec<Watcher>,
         timeline: &mut Timeline,
     ) -> io::Result<RunOutcome> {
         if watchers.is_empty() {
-            return self.run_workers(plan, shared, timeline);
+            return self.run_workers(plan, shared, pools, timeline);
         }
         let recorder = &Mutex::new(timeline.new_recorder(shared.window));
         thread::scope(|scope| {
@@ -159,8 +221,9 @@ impl BenchRunner<'_> {
                 })
             };
             let threads: io::Result<Vec<_>> = watchers.into_iter().map(spawn_watcher).collect();
-            let result = threads
-                .and_then(|threads| Ok((threads, self.run_workers(plan, shared, timeline)?)));
+            let result = threads.and_then(|threads| {
+                Ok((threads, self.run_workers(plan, shared, pools, timeline)?))
+            });
             // The watchers must stop even if the workers failed.
             let last_index =
                 result.as_ref().map_or(Index::ZERO, |(_, outcome)| outcome.worker_stats.last_index);
@@ -178,15 +241,16 @@ impl BenchRunner<'_> {
         &self,
         plan: &BenchPlan,
         shared: &SharedState,
+        pools: Vec<ConnectionPool<'_>>,
         timeline: &mut Timeline,
     ) -> io::Result<RunOutcome> {
         thread::scope(|scope| {
-            let spawn_worker = |worker_id| {
+            let spawn_worker = |(worker_id, pool)| {
                 let recorder = timeline.new_recorder(shared.window);
-                let worker = Worker::new(worker_id, plan, self.cluster, shared, recorder)?;
+                let worker = Worker::new((worker_id, pool), plan, self.cluster, shared, recorder);
                 spawn(scope, &format!("load {worker_id}"), || worker.run())
             };
-            let threads: io::Result<Vec<_>> = (0..plan.thread_count).map(spawn_worker).collect();
+            let threads: io::Result<Vec<_>> = (0..).zip(pools).map(spawn_worker).collect();
             let threads =
                 threads.inspect_err(|_| shared.should_stop.store(true, Ordering::Relaxed))?;
             let is_finished = || threads.iter().all(ScopedJoinHandle::is_finished);

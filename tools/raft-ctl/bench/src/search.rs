@@ -21,9 +21,6 @@ const GROWTH_FACTOR: f64 = 1.25;
 /// The search doesn't descend below this many requests per second.
 const MIN_RATE: f64 = 10.0;
 
-/// The cluster keeps up with a rate if its throughput reaches this fraction of the rate.
-const MIN_THROUGHPUT_RATIO: f64 = 0.95;
-
 /// A search, as `--json` prints it.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct RateSearch {
@@ -102,8 +99,7 @@ impl RateSearch {
             StepVerdict::Errors
         } else if p99_us > self.max_p99_us {
             StepVerdict::TooSlow
-        // The last request may still be in flight at the end.
-        } else if measurement.per_second(total.op_count + 1) < rate * MIN_THROUGHPUT_RATIO {
+        } else if !measurement.has_reached(rate) {
             StepVerdict::FellBehind
         } else {
             StepVerdict::Ok

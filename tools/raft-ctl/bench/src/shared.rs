@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use raft_model::{Index, LogTime, NodeId};
+use raft_model::{Index, NodeId};
 
 use super::plan::BenchPlan;
 use super::timeline::RunWindow;
@@ -22,8 +22,6 @@ pub(super) struct ConnectionLimit {
 
 pub(super) struct SharedState {
     pub(super) window: RunWindow,
-    /// The opening time of the sessions, if the plan has any.
-    pub(super) session_opened_at: Option<LogTime>,
     /// The number of requests completed so far.
     pub(super) completed_count: AtomicU64,
     /// Whether the threads must stop.
@@ -41,12 +39,11 @@ pub(super) struct SharedState {
 
 impl SharedState {
     /// Creates the state for a run that starts now.
-    pub(super) fn new(plan: &BenchPlan, session_opened_at: Option<LogTime>) -> SharedState {
+    pub(super) fn new(plan: &BenchPlan) -> SharedState {
         let start = Instant::now();
         let warm_up_end = start + plan.warm_up;
         SharedState {
             window: RunWindow { start, warm_up_end, end: warm_up_end + plan.duration },
-            session_opened_at,
             completed_count: AtomicU64::new(0),
             should_stop: AtomicBool::new(false),
             connection_limit: OnceLock::new(),
@@ -87,7 +84,7 @@ mod tests {
     #[test]
     fn value_age_is_decoded_from_its_tag() {
         let shared =
-            SharedState { salt: u64::MAX, ..SharedState::new(&parse_plan("watch").unwrap(), None) };
+            SharedState { salt: u64::MAX, ..SharedState::new(&parse_plan("watch").unwrap()) };
         let at = |seconds| shared.window.start + Duration::from_secs(seconds);
         let value = shared.timestamp_tag(at(2)).0.to_le_bytes();
         assert_eq!(shared.value_age(&value, at(5)), Some(Duration::from_secs(3)));

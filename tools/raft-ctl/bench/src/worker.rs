@@ -10,20 +10,19 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
-use mio::{Events, Poll, Token};
-use raft_client::{HandshakeOptions, ReplyReader};
-use raft_model::{Index, StartNumber};
+use mio::Events;
+use raft_client::ReplyReader;
+use raft_model::Index;
 
 use super::cluster::TargetCluster;
 use super::connection::BenchConnection;
 use super::ledger::WriteLedger;
 use super::overhead::{CpuSample, GeneratorOverhead, MIN_DELAY};
 use super::plan::{BenchPlan, DataGenerator};
+use super::pool::ConnectionPool;
 use super::request::{self, AttemptError, BenchRequest, Completion};
 use super::schedule::Schedule;
-use super::session::BenchSession;
-use super::shared::{ConnectionLimit, DRAIN_TIMEOUT, SharedState};
-use super::targets::TargetSelector;
+use super::shared::{DRAIN_TIMEOUT, SharedState};
 use super::timeline::{LatencyKind, StatsRecorder};
 
 /// How often connections are checked, opened, and resumed after a backoff.
@@ -34,10 +33,6 @@ const MAX_POLL_TIMEOUT: Duration = Duration::from_millis(20);
 /// How often to poll for replies while the next request is scheduled within a millisecond. Replies
 /// in that period are noticed up to this much later.
 const BUSY_POLL_INTERVAL: Duration = Duration::from_micros(100);
-
-/// After this many failures in a row, a connection isn't merely waiting for the node to notice that
-/// those of the previous run have closed.
-const MAX_FAILURES_AT_LIMIT: u32 = 10;
 
 /// The results of a thread, other than those of its [`StatsRecorder`].
 #[derive(Default)]
@@ -73,11 +68,8 @@ pub(super) struct Worker<'a> {
     plan: &'a BenchPlan,
     cluster: &'a TargetCluster,
     shared: &'a SharedState,
-    handshake: HandshakeOptions,
-    targets: TargetSelector<'a>,
-    connections: Vec<BenchConnection>,
+    pool: ConnectionPool<'a>,
     generator: DataGenerator,
-    poll: Poll,
     recorder: StatsRecorder,
     stats: WorkerStats,
     /// `None` for a closed loop.
@@ -94,22 +86,15 @@ pub(super) struct Worker<'a> {
 }
 
 impl<'a> Worker<'a> {
-    /// Creates a worker with its share of the connections.
+    /// Creates a worker for the connections in `pool`.
     pub(super) fn new(
-        worker_id: u16,
+        (worker_id, pool): (u16, ConnectionPool<'a>),
         plan: &'a BenchPlan,
         cluster: &'a TargetCluster,
         shared: &'a SharedState,
         recorder: StatsRecorder,
-    ) -> io::Result<Worker<'a>> {
-        let connection_count = plan.client_count / plan.thread_count
-            + u16::from(worker_id < plan.client_count % plan.thread_count);
-        let new_connection = |index| {
-            let session =
-                shared.session_opened_at.map(|opened_at| BenchSession::new(opened_at, plan));
-            BenchConnection::new(Token(index), plan.pipeline_depth, session)
-        };
-        let rate_fraction = f64::from(connection_count) / f64::from(plan.client_count);
+    ) -> Worker<'a> {
+        let rate_fraction = pool.connections.len() as f64 / f64::from(plan.client_count);
         // Schedule each request in the middle of its interval, so that none falls exactly on the
         // end of the run.
         let phase = (f64::from(worker_id) + 0.5) / f64::from(plan.thread_count);
@@ -118,16 +103,12 @@ impl<'a> Worker<'a> {
         } else {
             WriteLedger::default()
         };
-        Ok(Worker {
+        Worker {
             plan,
             cluster,
             shared,
-            handshake: HandshakeOptions::new(None, StartNumber(rand::random()))
-                .with_auth(&cluster.auth),
-            targets: TargetSelector::new(cluster, plan.routing()),
-            connections: (0..usize::from(connection_count)).map(new_connection).collect(),
+            pool,
             generator: DataGenerator::new(plan, rand::random()),
-            poll: Poll::new()?,
             recorder,
             stats: WorkerStats { ledger, ..WorkerStats::default() },
             schedule: plan
@@ -137,7 +118,7 @@ impl<'a> Worker<'a> {
             is_draining: false,
             woke_at: shared.window.start,
             last_timestamp: shared.window.start,
-        })
+        }
     }
 
     pub(super) fn run(mut self) -> io::Result<WorkerStats> {
@@ -184,9 +165,9 @@ impl<'a> Worker<'a> {
             deadline += self.poll_once(events, MAX_POLL_TIMEOUT)?;
         }
         let now = Instant::now();
-        for index in 0..self.connections.len() {
+        for index in 0..self.pool.connections.len() {
             self.close_connection(index, "unanswered");
-            for request in self.connections[index].take_retries() {
+            for request in self.pool.connections[index].take_retries() {
                 self.recorder.record_failure();
                 self.record_unfinished(request.kind(), now - request.started_at, 1);
             }
@@ -234,7 +215,7 @@ impl<'a> Worker<'a> {
             connection.in_flight_count() == 0 && !connection.has_retries()
         };
         let is_stopped = self.shared.should_stop.load(Ordering::Relaxed);
-        is_stopped || (self.has_started_all() && self.connections.iter().all(is_idle))
+        is_stopped || (self.has_started_all() && self.pool.connections.iter().all(is_idle))
     }
 
     fn has_started_all(&self) -> bool {
@@ -242,7 +223,7 @@ impl<'a> Worker<'a> {
     }
 
     fn in_flight_count(&self) -> usize {
-        self.connections.iter().map(BenchConnection::in_flight_count).sum()
+        self.pool.connections.iter().map(BenchConnection::in_flight_count).sum()
     }
 
     /// Polls once, and handles every connection that is ready. Returns the preceding stall.
@@ -251,7 +232,7 @@ impl<'a> Worker<'a> {
         // start late and appear slower.
         let truncated = Duration::from_millis(timeout.as_millis() as u64);
         let polled_at = Instant::now();
-        match self.poll.poll(events, Some(truncated)) {
+        match self.pool.poll.poll(events, Some(truncated)) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => events.clear(),
             result => result?,
         }
@@ -284,7 +265,7 @@ impl<'a> Worker<'a> {
 
     /// Reads the available replies, starts as many requests as fit, and flushes once.
     fn handle_readiness(&mut self, index: usize, is_closed: bool) {
-        if !self.connections[index].is_open() {
+        if !self.pool.connections[index].is_open() {
             return;
         }
         // After a hang-up no further event follows, so the reader can't rely on the poller.
@@ -294,7 +275,7 @@ impl<'a> Worker<'a> {
         let mut completed_count = 0;
         let mut leader_hint = None;
         let is_usable = loop {
-            let (request, reply) = match self.connections[index].read_reply(&mut reader) {
+            let (request, reply) = match self.pool.connections[index].read_reply(&mut reader) {
                 Ok(Some(received)) => received,
                 Ok(None) => break true,
                 Err(_) => break false,
@@ -306,10 +287,10 @@ impl<'a> Worker<'a> {
                 }
                 (Some(request), Err(error)) => {
                     self.record_error(index, request, &error);
-                    self.connections[index].back_off();
+                    self.pool.connections[index].back_off();
                     leader_hint = error.leader_hint.or(leader_hint);
                 }
-                // A reply without a request belongs to the command that opens the session.
+                // A reply without a request belongs to the opening of the connection.
                 (None, Ok(_)) => {}
                 (None, Err(error)) => {
                     self.recorder.record_error(error.code);
@@ -320,7 +301,7 @@ impl<'a> Worker<'a> {
         };
         self.shared.completed_count.fetch_add(completed_count, Ordering::Relaxed);
         if let Some(leader) = leader_hint {
-            self.targets.on_leader_hint(&leader);
+            self.pool.targets.on_leader_hint(&leader);
             self.close_for_reconnect(index);
         } else if is_usable {
             self.refill(index);
@@ -339,7 +320,7 @@ impl<'a> Worker<'a> {
         self.recorder.record_latency(request.kind(), now - request.started_at, 1);
         self.recorder.record_completion(completion.key_count, completion.value_bytes);
         if self.plan.uses_sessions {
-            self.connections[index].finish_request(request);
+            self.pool.connections[index].finish_request(request);
         }
         if self.plan.watcher_count > 0 {
             self.stats.last_index = self.stats.last_index.max(completion.index);
@@ -358,37 +339,33 @@ impl<'a> Worker<'a> {
         }
         if error.is_permanent {
             self.recorder.record_failure();
-            self.connections[index].finish_request(&request);
+            self.pool.connections[index].finish_request(&request);
         } else {
-            self.connections[index].retry_later(request);
+            self.pool.connections[index].retry_later(request);
         }
     }
 
     fn flush(&mut self, index: usize) {
-        if self.connections[index].flush().is_err() {
+        if self.pool.connections[index].flush().is_err() {
             self.on_connection_error(index);
         }
     }
 
     /// Closes a failed connection and clears the cached leader, which may have changed.
     fn on_connection_error(&mut self, index: usize) {
-        self.targets.clear_leader();
+        self.pool.targets.clear_leader();
         self.close_for_reconnect(index);
-        self.connections[index].failure_count += 1;
+        self.pool.connections[index].failure_count += 1;
         self.stop_at_connection_limit(index);
     }
 
     /// Stops the run if the node has no room for this connection. Its requests would otherwise wait
     /// until the end, and count as latency.
     fn stop_at_connection_limit(&self, index: usize) {
-        let connection = &self.connections[index];
-        if connection.failure_count >= MAX_FAILURES_AT_LIMIT
-            && let (Some(node), Some(message)) = (connection.node, &connection.last_rejection)
-            && self.cluster.observer.view().is_at_connection_limit(node)
+        if let Some(limit) = self.pool.connections[index].suspected_limit()
+            && self.cluster.observer.view().is_at_connection_limit(limit.node)
         {
-            self.shared
-                .connection_limit
-                .get_or_init(|| ConnectionLimit { node, message: message.clone() });
+            self.shared.connection_limit.get_or_init(|| limit);
             self.shared.should_stop.store(true, Ordering::Relaxed);
         }
     }
@@ -402,7 +379,7 @@ impl<'a> Worker<'a> {
     /// Closes a connection, and fails its in-flight requests. The report counts them under the
     /// error name `code`.
     fn close_connection(&mut self, index: usize, code: &'static str) {
-        for request in self.connections[index].close() {
+        for request in self.pool.connections[index].close() {
             self.record_error(index, request, &AttemptError::unknown_outcome(code));
         }
     }
@@ -410,32 +387,26 @@ impl<'a> Worker<'a> {
     /// Reopens closed connections, and closes connections that have timed out or go to the wrong
     /// node.
     fn maintain_connections(&mut self, now: Instant) {
-        self.targets.refresh();
-        for index in 0..self.connections.len() {
-            let connection = &self.connections[index];
-            if !connection.is_backoff_over(now) {
+        self.pool.targets.refresh();
+        for index in 0..self.pool.connections.len() {
+            let connection = &self.pool.connections[index];
+            if !connection.is_open() || !connection.is_backoff_over(now) {
                 continue;
             }
-            if !connection.is_open() {
-                self.connect(index);
-            } else if connection.has_connect_timed_out(now, self.plan.timeout) {
+            if connection.has_connect_timed_out(now, self.plan.timeout) {
                 self.on_connection_error(index);
-            } else if connection.node.is_some_and(|node| self.targets.should_disconnect(node)) {
+            } else if connection.node.is_some_and(|node| self.pool.targets.should_disconnect(node))
+            {
                 self.close_for_reconnect(index);
             } else if connection.in_flight_count() == 0 || connection.has_retries() {
                 // No readiness event signals the end of a backoff.
                 self.refill(index);
             }
         }
-    }
-
-    fn connect(&mut self, index: usize) {
-        let connection = &mut self.connections[index];
-        let connect = |target| {
-            connection.connect(target, &self.handshake, self.poll.registry(), self.plan.timeout)
-        };
-        if self.targets.next_target().and_then(connect).is_err() {
-            self.on_connection_error(index);
+        for index in Vec::from_iter(self.pool.due_connections(now)) {
+            if self.pool.connect(index).is_err() {
+                self.on_connection_error(index);
+            }
         }
     }
 
@@ -443,7 +414,7 @@ impl<'a> Worker<'a> {
     fn refill(&mut self, index: usize) {
         let now = Instant::now();
         if !self.is_draining && now < self.shared.window.end {
-            let connection = &mut self.connections[index];
+            let connection = &mut self.pool.connections[index];
             self.stats.retry_count += connection.resend(now, self.plan, &mut self.generator);
             let capacity =
                 if self.schedule.is_none() { connection.available_slots(now) } else { 0 };
@@ -481,14 +452,14 @@ impl<'a> Worker<'a> {
             Some(self.generator.random_tag())
         };
         let request = BenchRequest { started_at, key_number, value_tag, seq: None };
-        self.connections[index].start_request(request, self.plan, &mut self.generator);
+        self.pool.connections[index].start_request(request, self.plan, &mut self.generator);
     }
 
     /// Starts the open-loop requests that are due. If all connections are full, the requests wait,
     /// and their latency grows.
     fn issue_scheduled(&mut self, now: Instant) {
         let Some(mut schedule) = self.schedule.take() else { return };
-        let connection_count = self.connections.len();
+        let connection_count = self.pool.connections.len();
         let first_pos = self.round_robin_pos + 1;
         for _ in 0..schedule.backlog(now) {
             let Some(index) = self.next_available_connection(now) else {
@@ -509,10 +480,10 @@ impl<'a> Worker<'a> {
     }
 
     fn next_available_connection(&mut self, now: Instant) -> Option<usize> {
-        let connection_count = self.connections.len();
+        let connection_count = self.pool.connections.len();
         let mut positions = self.round_robin_pos + 1..self.round_robin_pos + 1 + connection_count;
         self.round_robin_pos = positions.find(|position| {
-            self.connections[position % connection_count].available_slots(now) > 0
+            self.pool.connections[position % connection_count].available_slots(now) > 0
         })?;
         Some(self.round_robin_pos % connection_count)
     }

@@ -16,6 +16,7 @@ pub mod encoding;
 pub mod error;
 pub mod exit;
 pub mod input;
+pub mod load_report;
 pub mod log_time;
 pub mod logger;
 pub(crate) mod node_directory;

@@ -92,7 +92,11 @@ pub(crate) fn run(
         Command::Snapshot(SnapshotCommand::Verify(args)) => snapshot::verify(args, out),
         Command::Snapshot(command) => snapshot::run(command, &context()?, out),
         Command::Backup(command) => backup::run(command, cli.global, out),
-        Command::Bench(args) => bench::run(args, &context()?, out),
+        Command::Bench(args) => {
+            // Each connection needs a file descriptor.
+            raft_ops::daemon::raise_fd_limit();
+            bench::run(args, &context()?, out)
+        }
         Command::Log(command) => log::run(command, &cli.global, out),
         Command::Meta(command) => meta::run(command, &cli.global, out),
         Command::Recover(command) => recover::run(command, &cli.global, out),

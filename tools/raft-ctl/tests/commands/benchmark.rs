@@ -95,3 +95,43 @@ fn remote_nodes_are_not_compared_with_this_host() {
         assert_eq!(output.stderr.contains("raft-ctl check disk"), !is_local, "{output:?}");
     }
 }
+
+#[test]
+fn lists_measure_each_combination() {
+    let cluster = FakeCluster::start(NodeBehavior::Healthy);
+    let directory = tempfile::tempdir().unwrap();
+    let plot = directory.path().join("curve.svg");
+    let line = "bench put --clients 1,3 --rate 500,2k --requests 5 --no-limits";
+    let output = cluster.run_ok(&format!("{line} --json --plot {}", plot.display()));
+    let runs = Vec::from_iter(output.lines().map(|line| {
+        let report: Value = serde_json::from_str(line).unwrap();
+        ["clients", "rate", "ops"].map(|key| report[key].as_f64().unwrap() as u64)
+    }));
+    assert_eq!(runs, [[1, 500, 5], [1, 2000, 5], [3, 500, 5], [3, 2000, 5]]);
+    let svg = std::fs::read_to_string(plot).unwrap();
+    assert_eq!((svg.matches("<polyline").count(), svg.matches("<circle").count()), (4, 8));
+    assert!(svg.contains("3 clients") && !svg.contains("NaN"), "{svg}");
+
+    let table = cluster.run_ok(line);
+    let rows = table.lines().skip_while(|line| !line.contains("OPS/S")).take(5);
+    let rows =
+        Vec::from_iter(rows.map(|row| Vec::from_iter(row.split_whitespace().take(2)).join(" ")));
+    assert_eq!(rows, ["CLIENTS RATE", "1 500", "1 2,000", "3 500", "3 2,000"]);
+}
+
+#[test]
+fn list_keeps_the_results_before_a_failure() {
+    let cluster = FakeCluster::start(NodeBehavior::DiskFullAfter(20));
+    let output = cluster.run_line("bench put --clients 1,2,3 --requests 20 --no-limits --json");
+    assert_eq!(number(&output, "clients"), 1.0);
+    assert!(output.stderr.contains("disk_full"), "{output:?}");
+    output.expect_code(4);
+}
+
+#[test]
+fn rate_that_looks_like_a_list_is_explained() {
+    let cluster = FakeCluster::start(NodeBehavior::Healthy);
+    let output = bench(&cluster, "put --rate 100,200 --requests 5 --json");
+    assert_eq!(number(&output, "rate"), 100_200.0);
+    assert!(output.stderr.contains("100,200 is one rate"), "{output:?}");
+}

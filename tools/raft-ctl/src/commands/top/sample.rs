@@ -1,6 +1,5 @@
 //! Samples the counters of the nodes and their clients, and computes the rates between two samples.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -8,6 +7,7 @@ use raft_client::ClientError;
 use raft_ctl_core::commands::cluster_status::{ClusterStatus, QueriedNode};
 use raft_ctl_core::context::Context;
 use raft_ctl_core::diagnose::short_reason;
+use raft_ctl_core::load_report::{LoadReport, ReportSection, parse_field};
 use raft_ctl_core::output::{JSON_VERSION, Seconds};
 use raft_model::NodeId;
 use raft_wire::AdminRequest;
@@ -24,28 +24,6 @@ pub(crate) struct ClusterSample {
     pub(in crate::commands) status: ClusterStatus,
     /// Each node's report, in the order of the nodes in `status`. `None` if the node is down.
     reports: Vec<Option<Result<LoadReport, ClientError>>>,
-}
-
-/// The `name=value` pairs of one section of a report.
-type ReportSection = BTreeMap<String, String>;
-
-/// The counters of a node and of each of its clients.
-struct LoadReport {
-    node: ReportSection,
-    clients: Vec<ReportSection>,
-}
-
-impl LoadReport {
-    /// Parses the response to [`AdminRequest::Clients`]: lines of the form `name=value`, with an
-    /// empty line before each client. Later versions may add names.
-    fn parse(response: &[u8]) -> LoadReport {
-        let text = String::from_utf8_lossy(response);
-        let mut sections = text.split("\n\n").map(|section| -> ReportSection {
-            let fields = section.lines().filter_map(|line| line.split_once('='));
-            fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
-        });
-        LoadReport { node: sections.next().unwrap_or_default(), clients: sections.collect() }
-    }
 }
 
 impl ClusterSample {
@@ -232,10 +210,6 @@ impl Baseline<'_> {
     }
 }
 
-fn parse_field<T: std::str::FromStr>(fields: &ReportSection, name: &str) -> Option<T> {
-    fields.get(name)?.parse().ok()
-}
-
 fn node_load(
     cluster: &ClusterStatus,
     node: &QueriedNode,
@@ -286,17 +260,6 @@ mod tests {
     use raft_client::{Endpoint, RejectedError, RejectionReason};
 
     use super::*;
-
-    #[test]
-    fn report_parsing_tolerates_unknown_and_malformed_fields() {
-        let report =
-            LoadReport::parse(b"reads=5\nnew=x\n\naddress=1\nuser=ann\n\naddress=2\nodd\n");
-        assert_eq!(parse_field(&report.node, "reads"), Some(5));
-        assert_eq!(parse_field::<u64>(&report.node, "new"), None);
-        let addresses: Vec<_> = report.clients.iter().map(|client| &client["address"]).collect();
-        assert_eq!(addresses, ["1", "2"]);
-        assert!(LoadReport::parse(b"\xff").node.is_empty());
-    }
 
     #[test]
     fn rate_is_none_for_missing_or_reset_counter() {
