@@ -34,6 +34,7 @@ mod watches;
 
 use std::any::Any;
 use std::mem;
+use std::ops::ControlFlow;
 
 use bytes::BytesMut;
 use raft_commands::etcd;
@@ -45,8 +46,8 @@ use raft_server::driver::{
     NodeLimits, RequestError, Requester, StateGrowth, StateUsage, StoreFactory,
 };
 use raft_state::kv::{
-    AccessRight, MAPS_LEVEL, MAX_COMMAND_BYTES, Machine, SnapshotImage, State, Store, Value,
-    has_executed_response, has_nested_response, required_feature_level,
+    AccessRight, Defragmenter, MAPS_LEVEL, MAX_COMMAND_BYTES, Machine, SnapshotImage, State, Store,
+    Value, has_executed_response, has_nested_response, required_feature_level,
 };
 use raft_state::machine::Error;
 use raft_state::machine::command::{InvalidCommandError, check_size};
@@ -105,6 +106,7 @@ pub struct StoreService {
     garbage: Vec<Value>,
     /// The stores that the executor thread has precomputed for entries that aren't applied yet.
     prepared_stores: PreparedStores,
+    defragmenter: Defragmenter,
 }
 
 /// The latest compaction of the change journal, and when the service first observed it.
@@ -141,6 +143,7 @@ impl StoreFactory for StoreService {
             scan_cursors: CursorCache::default(),
             garbage: Vec::new(),
             prepared_stores: PreparedStores::default(),
+            defragmenter: Defragmenter::default(),
         })
     }
 }
@@ -323,9 +326,11 @@ impl MachineService for StoreService {
         if has_nested_transaction { NESTED_RESPONSES_LEVEL } else { 0 }
     }
 
-    fn defragment(&mut self, after_key: &[u8], max_bytes: usize) -> Option<Vec<u8>> {
-        // Copying the values packs them densely into the allocator's pages, so that it can release
-        // the old pages.
-        self.state_machine.relocate_values(after_key, max_bytes)
+    fn defragment(&mut self, max_bytes: usize) -> ControlFlow<()> {
+        self.defragmenter.step(&mut self.state_machine, max_bytes)
+    }
+
+    fn duplicated_bytes(&self) -> usize {
+        self.defragmenter.duplicated_bytes()
     }
 }

@@ -257,7 +257,7 @@ impl Driver {
         capacity.check_volume(consensus, log, replica, snapshots);
         snapshots.release_unneeded(consensus, log.files());
         capacity.check_memory(consensus, replica);
-        capacity.defragment_step(consensus, replica, snapshots, execution);
+        capacity.defragment_step(consensus, replica, execution);
     }
 
     fn continue_shutdown(&mut self) {

@@ -155,7 +155,7 @@ impl Driver {
     }
 
     pub fn is_defragmenting(&self) -> bool {
-        self.capacity.is_defragmenting(&self.replica, &self.snapshots, &self.execution)
+        self.capacity.is_defragmenting(&self.replica, &self.execution)
     }
 
     /// A lower bound on the age of the archive, if there is one.

@@ -1,13 +1,14 @@
 //! An index of the keys that expire, either at a log time or when their session ends.
 
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 
 use raft_model::{Hash128, LogTime};
 
 use super::KeyRange;
 use super::expiry::Expiry;
 use crate::machine::key::{Key, SearchKey};
-use crate::machine::tree::{Tree, TreeBuilder, TreeValue};
+use crate::machine::relocation::Relocator;
+use crate::machine::tree::{Tree, TreeBuilder, TreeCursor, TreeValue};
 
 /// The tags that distinguish the two kinds of expiry in the state hash.
 const TTL_HASH_TAG: u8 = 7;
@@ -228,6 +229,55 @@ impl ExpiryIndex {
     /// The index's contribution to the state hash: the wrapping sum of all expiry hashes.
     pub(super) const fn hash_sum(&self) -> u128 {
         self.hash_sum
+    }
+}
+
+/// Where a defragmentation pass continues in an [`ExpiryIndex`].
+#[derive(Debug, Default)]
+pub(super) struct ExpiryCursor {
+    session_names: TreeCursor<Key>,
+    by_key: TreeCursor<Key>,
+    by_time: TreeCursor<(LogTime, Key)>,
+    by_session: TreeCursor<Key>,
+    /// The session in whose keys the last step has stopped.
+    session_keys: Option<(Key, TreeCursor<Key>)>,
+}
+
+impl ExpiryIndex {
+    /// Breaks when the step is over.
+    pub(super) fn relocate(
+        &mut self,
+        cursor: &mut ExpiryCursor,
+        relocator: &mut Relocator,
+    ) -> ControlFlow<()> {
+        let ExpiryIndex { by_key, by_time, by_session, .. } = self;
+        by_session.relocate_each(&mut cursor.session_names, relocator, |name, _, relocator| {
+            relocator.relocate(name);
+        })?;
+        // The trees share one copy of a long key, and afterwards also of a session's name.
+        by_key.relocate_each(&mut cursor.by_key, relocator, |key, expiry, relocator| {
+            let has_moved = relocator.relocate(key);
+            match expiry {
+                OwnedExpiry::Time(time) if has_moved => {
+                    by_time.reinsert((*time, key.clone()), (), relocator);
+                }
+                OwnedExpiry::Time(_) => {}
+                OwnedExpiry::Session(name) => {
+                    by_session.share_key(name, relocator);
+                    if has_moved {
+                        let keys = by_session.get_mut(name).expect("the key's session is indexed");
+                        keys.reinsert(key.clone(), (), relocator);
+                    }
+                }
+            }
+        })?;
+        by_time.relocate_each(&mut cursor.by_time, relocator, |_, (), _| {})?;
+        by_session.relocate(&mut cursor.by_session, relocator, |name, keys, relocator| {
+            let resumed = cursor.session_keys.take().filter(|(session, _)| session == name);
+            let mut keys_cursor = resumed.map(|(_, cursor)| cursor).unwrap_or_default();
+            let flow = keys.relocate_each(&mut keys_cursor, relocator, |_, (), _| {});
+            flow.map_break(|()| cursor.session_keys = Some((name.clone(), keys_cursor)))
+        })
     }
 }
 

@@ -7,6 +7,7 @@ mod command;
 #[doc(hidden)]
 pub mod compat;
 mod condition;
+mod defragmenter;
 mod detailed_event;
 pub mod effect;
 mod event;
@@ -66,6 +67,7 @@ pub use value::Value;
 pub use {changes::KeyVersion, expiry_index::OwnedExpiry};
 #[doc(hidden)]
 pub use {
+    defragmenter::Defragmenter,
     effect::{Effect, ExecutedCommand},
     execution::ExecutionResult,
     map::{Fields, MAPS_LEVEL, Map, MapKind},

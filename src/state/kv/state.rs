@@ -352,18 +352,6 @@ impl Machine {
         self.state.0.last_apply_steps
     }
 
-    /// Defragments memory by copying the values of the keys > `after` to new allocations, for about
-    /// as long as copying `max_bytes` takes. The allocator places the copies in gaps, which frees
-    /// sparsely used memory. The state is unchanged. Returns the last key that was moved, or `None`
-    /// if no keys remain.
-    ///
-    /// Call it only while no view exists: a view would keep the old copies alive.
-    pub fn relocate_values(&mut self, after: &[u8], max_bytes: usize) -> Option<Vec<u8>> {
-        let store = self.store_mut();
-        store.relocation_count += 1;
-        store.records.relocate_pages(after, max_bytes).map(|key| key.as_bytes().to_vec())
-    }
-
     /// An immutable view of the state, made without copying it. It may be read and dropped on
     /// another thread.
     #[must_use]

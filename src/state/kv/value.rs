@@ -1,13 +1,14 @@
 //! The in-memory representation of the store's values.
 
 use std::fmt;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
 use triomphe::{Arc, ThinArc};
 
 use super::map::{Branch, Map, MapKind, MapNode, PackedLeaf};
 use crate::machine::prefetch::prefetch_start;
+use crate::machine::relocation::Relocator;
 
 /// An owned value: plain bytes, or a map of fields. Clones share its bytes.
 #[derive(Clone, Default)]
@@ -175,13 +176,21 @@ impl Value {
         }
     }
 
-    /// Copies the value to a new allocation. A large map is shared instead.
-    pub(super) fn relocated(&self) -> Value {
+    /// Relocates the value's blocks, in a large map from the field `from` on. When the step is
+    /// over, breaks with the field at which to continue.
+    pub(super) fn relocate(
+        &mut self,
+        from: &[u8],
+        relocator: &mut Relocator,
+    ) -> ControlFlow<Vec<u8>> {
+        relocator.check_budget().map_break(|()| from.to_vec())?;
         match self {
-            Value::Plain(bytes) => Value::new(&bytes.slice),
-            Value::SmallMap(kind, packed) => Value::SmallMap(*kind, copy_to_arc(&packed.slice)),
-            Value::Empty | Value::LargeMap(..) => self.clone(),
+            Value::Empty => {}
+            Value::Plain(bytes) | Value::SmallMap(_, bytes) => _ = relocator.relocate(bytes),
+            Value::LargeMap(_, root) => Branch::relocate(root, from, relocator)?,
         }
+        relocator.finish_item();
+        ControlFlow::Continue(())
     }
 
     /// Prefetches the reference count, if there is one.

@@ -13,6 +13,7 @@ mod interface;
 pub mod key;
 pub(crate) mod prefetch;
 mod raw;
+pub(crate) mod relocation;
 #[cfg(feature = "serde")]
 mod serde_machine;
 pub mod sessions;

@@ -14,6 +14,7 @@ mod floor;
 mod group_search;
 mod ranks;
 mod rebalance;
+mod relocation;
 
 use std::cmp::Ordering;
 use std::hint::select_unpredictable;
@@ -28,6 +29,7 @@ pub(crate) use self::diff::ValueDiff;
 pub(crate) use self::group_search::{GROUP_SIZE, TreePath, last_matching};
 use self::ranks::{sum_child_weights, sum_item_weights};
 use self::rebalance::{insert_or_split, rebalance_children};
+pub(crate) use self::relocation::TreeCursor;
 
 use crate::machine::prefetch::{prefetch, prefetch_start};
 

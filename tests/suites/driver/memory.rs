@@ -270,6 +270,22 @@ fn values_are_defragmented_if_process_memory_far_exceeds_estimate() {
     }
 }
 
+#[test]
+fn defragmentation_starts_early_for_large_excess_and_skips_backoff_if_excess_grows() {
+    let spec = ClusterSpec { node_count: 1, ..spec_with_memory(1 << 30) };
+    let (mut cluster, _) = Cluster::start_and_elect(spec);
+    for (usage_mib, expected, reason) in [
+        (300, false, "the excess is less than half of the room"),
+        (400, true, "new data would soon use up the room"),
+        (410, false, "the allocator needs time to release memory"),
+        (450, true, "the last pass can't have removed this excess"),
+    ] {
+        cluster.node(1).driver.record_memory_usage(usage_mib << 20);
+        assert_eq!(cluster.node(1).driver.is_defragmenting(), expected, "{reason}");
+        cluster.run_ms(3);
+    }
+}
+
 /// Puts a large value, and returns the outcome.
 fn put_large(cluster: &mut Cluster, leader: u16, index: u32) -> String {
     cluster.write(leader, &format!("k{index}"), &"v".repeat(VALUE_LEN))

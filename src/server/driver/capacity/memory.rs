@@ -11,11 +11,11 @@
 
 use std::collections::BTreeMap;
 use std::iter;
-use std::time::Duration;
 
 use raft_model::events::{HealthCode, LogEvent};
-use raft_model::{Member, NodeId, Time};
+use raft_model::{Member, NodeId};
 
+use super::defragmentation::DefragSchedule;
 use super::reply_memory::reply_reserve_bytes;
 use super::reserves::{ReserveBaseline, headroom};
 use super::{CapacityTracker, HAS_ROOM};
@@ -54,19 +54,6 @@ const MIN_COPY_ALLOWANCE_BYTES: u64 = 64 << 20;
 /// point, writes are throttled instead of rejected.
 const COPY_TOLERANCE_DIVISOR: u64 = 16;
 
-/// A process is near its limit if less than `limit / NEAR_LIMIT_DIVISOR` remains.
-const NEAR_LIMIT_DIVISOR: u64 = 8;
-
-/// How many bytes of values are reallocated per iteration while defragmenting. This takes a few
-/// milliseconds.
-const DEFRAG_STEP_BYTES: usize = 8 << 20;
-
-/// How long the allocator gets to release memory before the next defragmentation pass. If it
-/// releases none, something else is using the memory, and the backoff doubles each time, up to ten
-/// minutes.
-const DEFRAG_BACKOFF: Duration = Duration::from_secs(5);
-const MAX_BACKOFF_DOUBLINGS: u32 = 7;
-
 /// The peers' memory limits, and this node's memory and defragmentation state.
 #[derive(Debug, Default)]
 pub(super) struct MemoryState {
@@ -77,12 +64,7 @@ pub(super) struct MemoryState {
     /// Whether this node has reported that its memory is full.
     pub(super) has_reported_full: bool,
     baseline: ReserveBaseline,
-    /// During a defragmentation pass, the last key whose value was reallocated.
-    defrag_cursor: Option<Vec<u8>>,
-    /// The earliest time for the next defragmentation pass.
-    next_defrag_at: Time,
-    /// The number of consecutive defragmentation passes without a lasting effect.
-    ineffective_defrag_passes: u32,
+    defrag: DefragSchedule,
     /// The latest sample of the process's memory usage.
     process_usage: Option<u64>,
     /// The memory usage of the script interpreter process at the end of the last job.
@@ -176,10 +158,7 @@ impl CapacityTracker {
         ) + self.memory.interpreter_bytes
     }
 
-    /// Records the memory usage of the process, which may throttle writes.
-    ///
-    /// If the usage is near the limit and well above the estimate, the heap is assumed to be
-    /// fragmented, and a defragmentation pass starts.
+    /// Records the memory usage of the process, which may throttle writes or start defragmentation.
     pub(crate) fn record_memory_usage(
         &mut self,
         consensus: &RaftHandle,
@@ -190,14 +169,8 @@ impl CapacityTracker {
         self.memory.process_usage = Some(usage);
         let Some(limit) = consensus.limits().max_memory else { return };
         self.throttle_copies(consensus, replica, snapshots, usage, limit);
-        let is_near_limit = usage > limit - limit / NEAR_LIMIT_DIVISOR;
-        let is_fragmented = is_near_limit
-            && usage > self.estimated_memory(consensus, replica) + limit / MARGIN_DIVISOR;
-        if !is_fragmented {
-            self.memory.ineffective_defrag_passes = 0;
-        } else if self.memory.next_defrag_at <= consensus.now() {
-            self.memory.defrag_cursor.get_or_insert_default();
-        }
+        let estimate = self.estimated_memory(consensus, replica);
+        self.memory.defrag.record_usage(consensus.now(), usage, estimate, limit);
     }
 
     /// Limits copy-on-write during a snapshot for as long as the process uses too much memory.
@@ -216,37 +189,23 @@ impl CapacityTracker {
         snapshots.limit_copies(should_throttle.then(|| limit.saturating_sub(usage)));
     }
 
-    /// Whether a defragmentation pass is active and can proceed. It pauses while a snapshot, a
-    /// scan, a streamed response or the job for a heavy entry reads the values, since that reader
-    /// would keep the old copies alive.
-    pub(crate) fn is_defragmenting(
-        &self,
-        replica: &Replica,
-        snapshots: &SnapshotManager,
-        execution: &JobScheduler,
-    ) -> bool {
-        self.memory.defrag_cursor.is_some()
-            && !snapshots.schedule().is_in_progress()
-            && !replica.has_state_clones()
+    /// Whether a defragmentation pass is active and can proceed. It pauses during a streamed
+    /// response, which would keep the old copies of its values alive, and before a heavy entry,
+    /// whose job it would invalidate.
+    pub(crate) fn is_defragmenting(&self, replica: &Replica, execution: &JobScheduler) -> bool {
+        self.memory.defrag.can_step(replica)
             && !execution.has_streaming_responses()
+            && !replica.has_heavy_entry()
     }
 
     pub(crate) fn defragment_step(
         &mut self,
         consensus: &RaftHandle,
         replica: &mut Replica,
-        snapshots: &SnapshotManager,
         execution: &JobScheduler,
     ) {
-        if !self.is_defragmenting(replica, snapshots, execution) {
-            return;
-        }
-        let cursor = self.memory.defrag_cursor.take().unwrap_or_default();
-        self.memory.defrag_cursor = replica.defragment(&cursor, DEFRAG_STEP_BYTES);
-        if self.memory.defrag_cursor.is_none() {
-            let doublings = self.memory.ineffective_defrag_passes.min(MAX_BACKOFF_DOUBLINGS);
-            self.memory.next_defrag_at = consensus.now() + DEFRAG_BACKOFF * (1 << doublings);
-            self.memory.ineffective_defrag_passes += 1;
+        if self.is_defragmenting(replica, execution) {
+            self.memory.defrag.step(consensus.now(), replica);
         }
     }
 

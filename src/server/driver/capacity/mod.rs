@@ -7,6 +7,7 @@
 //! The leader runs Redis and etcd commands on the executor before it logs their effects. The
 //! executor checks its writes itself, against a `JobBudget`.
 
+mod defragmentation;
 mod memory;
 mod reply_memory;
 mod reserves;

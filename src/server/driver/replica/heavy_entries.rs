@@ -66,6 +66,11 @@ impl Replica {
         true
     }
 
+    /// Whether the next entry to apply is known to be heavy.
+    pub(crate) const fn has_heavy_entry(&self) -> bool {
+        self.heavy_entry.is_some()
+    }
+
     /// The heavy entry whose job hasn't finished yet. Nothing is applied until it does.
     pub(crate) fn unprepared_entry(&self) -> Option<&Batch> {
         self.heavy_entry.as_ref().filter(|heavy| !heavy.is_prepared).map(|heavy| &heavy.batch)

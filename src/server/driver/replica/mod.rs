@@ -22,6 +22,7 @@ mod stale_reads;
 mod writes;
 
 use std::any::Any;
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use raft_model::{Index, LogId, Time};
@@ -151,13 +152,13 @@ impl Replica {
     }
 
     /// See [`MachineService::defragment`].
-    pub(crate) fn defragment(&mut self, after: &[u8], bytes: usize) -> Option<Vec<u8>> {
-        self.machine.defragment(after, bytes)
+    pub(crate) fn defragment(&mut self, max_bytes: usize) -> ControlFlow<()> {
+        self.machine.defragment(max_bytes)
     }
 
     /// Whether a scan or the job for a heavy entry is reading a clone of the state.
     pub(crate) fn has_state_clones(&self) -> bool {
-        self.machine.usage().has_scan_views || self.heavy_entry.is_some()
+        self.machine.usage().has_scan_views || self.has_heavy_entry()
     }
 
     /// Whether entries or reads remain that exceeded the budgets of this event loop iteration.

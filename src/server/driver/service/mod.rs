@@ -15,6 +15,7 @@ mod streams;
 
 use std::any::Any;
 use std::fmt;
+use std::ops::ControlFlow;
 
 use bytes::BytesMut;
 use raft_model::{Batch, Index, LogId, LogTime};
@@ -150,10 +151,15 @@ pub trait MachineService: StreamService + Any + Send {
         0
     }
 
-    /// Defragments about `bytes` of memory after the given position. Returns the position to resume
-    /// from.
-    fn defragment(&mut self, _after: &[u8], _bytes: usize) -> Option<Vec<u8>> {
-        None
+    /// Continues a defragmentation pass, or starts one, for about as long as copying `max_bytes`
+    /// takes. Breaks unless the pass is complete.
+    fn defragment(&mut self, _max_bytes: usize) -> ControlFlow<()> {
+        ControlFlow::Continue(())
+    }
+
+    /// How much of what defragmentation has copied may still be held by clones of the state.
+    fn duplicated_bytes(&self) -> usize {
+        0
     }
 }
 

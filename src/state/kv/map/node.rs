@@ -5,7 +5,8 @@
 //! copy-on-write: a modification copies the nodes on its path that are shared with a clone of the
 //! map.
 
-use std::ops::Range;
+use std::mem;
+use std::ops::{ControlFlow, Range};
 
 use triomphe::Arc;
 
@@ -13,6 +14,7 @@ use super::leaf::{self, LeafRef, MAX_LEAF_BYTES, PackedLeaf};
 use crate::kv::records::shortest_separator;
 use crate::machine::key::{Key, SearchKey};
 use crate::machine::prefetch::{prefetch, prefetch_start};
+use crate::machine::relocation::Relocator;
 use crate::machine::tree::KeyComparator;
 
 /// The maximum number of children of a branch.
@@ -380,6 +382,35 @@ impl Branch {
             }
         }
         self.children.len() < old_child_count
+    }
+}
+
+impl Branch {
+    /// Relocates the nodes from the leaf of the field `from` on. When the step is over, breaks with
+    /// the first field of the next leaf.
+    pub(crate) fn relocate(
+        branch: &mut Arc<Branch>,
+        mut from: &[u8],
+        relocator: &mut Relocator,
+    ) -> ControlFlow<Vec<u8>> {
+        relocator.relocate(branch);
+        let branch = make_mut(branch);
+        relocator.relocate(&mut branch.children);
+        let start = branch.child_for_field(&SearchKey::new(from));
+        for Child { lower_bound, node, .. } in &mut branch.children[start..] {
+            let from = mem::take(&mut from);
+            relocator.relocate(lower_bound);
+            match node {
+                MapNode::Branch(child) => Branch::relocate(child, from, relocator)?,
+                MapNode::Leaf(packed) => {
+                    let first_field = |()| LeafRef(&packed.slice).item(0).0.to_vec();
+                    relocator.check_budget().map_break(first_field)?;
+                    relocator.relocate(packed);
+                    relocator.finish_item();
+                }
+            }
+        }
+        ControlFlow::Continue(())
     }
 }
 

@@ -10,6 +10,7 @@
 mod hints;
 mod page;
 mod record;
+mod relocation;
 
 use std::mem;
 use std::ops::{Bound, ControlFlow};
@@ -18,12 +19,10 @@ use raft_model::Index;
 
 use self::hints::Hints;
 use self::page::{Page, PageBuilder};
+pub(super) use self::relocation::RecordCursor;
 use super::value::{Value, ValueRef};
 use crate::machine::key::{Key, SearchKey};
 use crate::machine::tree::{Tree, TreeBuilder};
-
-/// Finding a page takes about as long as copying this many bytes.
-const PAGE_LOOKUP_COST_BYTES: usize = 4096;
 
 /// From this size on, a value's hash is worth its memory.
 const MIN_BYTES_TO_CACHE_HASH: usize = 1000;
@@ -303,24 +302,6 @@ impl RecordMap {
     pub(super) fn nth(&self, rank: usize) -> Option<&[u8]> {
         let ((_, page), position) = self.pages.nth(rank)?;
         Some(page.key(position))
-    }
-
-    /// Defragments memory by copying the pages with keys > `after` to new allocations, for about as
-    /// long as copying `max_bytes` takes. Returns the last key that was copied, if any.
-    pub(super) fn relocate_pages(&mut self, after: &[u8], max_bytes: usize) -> Option<Key> {
-        let mut last_key: Option<Key> = None;
-        let mut cost_bytes = 0;
-        while cost_bytes < max_bytes {
-            let after = last_key.as_ref().map_or(after, Key::as_bytes);
-            let next_key =
-                self.iter_from(Bound::Excluded(after)).next().map(|(key, _)| Key::new(key));
-            let Some(next_key) = next_key else { break };
-            self.update_page(next_key.as_bytes(), |_, page| {
-                cost_bytes += PAGE_LOOKUP_COST_BYTES + page.relocate();
-                last_key = Some(Key::new(page.last_key()));
-            });
-        }
-        last_key
     }
 }
 

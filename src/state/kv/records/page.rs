@@ -25,6 +25,7 @@ use super::record::{self, EncodedRecord};
 use crate::kv::value::{Value, ValueRef};
 use crate::machine::key::{SearchKey, binary_search};
 use crate::machine::prefetch::{prefetch, prefetch_start};
+use crate::machine::relocation::Block;
 use crate::machine::tree;
 
 /// A page that exceeds either limit is split. Pages are small because resizing a record moves all
@@ -422,13 +423,18 @@ impl Page {
         right
     }
 
-    /// Copies the page and its values to new allocations to defragment memory. Returns the
-    /// approximate number of bytes copied.
-    pub(super) fn relocate(&mut self) -> usize {
-        let external: Vec<Value> = self.external_values().iter().map(Value::relocated).collect();
-        let external_bytes: usize = external.iter().map(|value| value.as_ref().bytes().len()).sum();
-        *self = Page::pack(&[self.segment(0..self.len())], external);
-        external_bytes + self.byte_len()
+    /// Calls `update` with the external values, if there are any. Copies a shared page first.
+    pub(super) fn update_external<T>(
+        &mut self,
+        update: impl FnOnce(&mut Vec<Value>) -> T,
+    ) -> Option<T> {
+        if self.external_values().is_empty() {
+            return None;
+        }
+        if ThinArc::strong_count(&self.packed) > 1 {
+            *self = self.copy();
+        }
+        self.update_external_if_unshared(update)
     }
 
     /// Builds a page from segments of other pages. `external` either has one value per key or is
@@ -499,6 +505,18 @@ fn trim_external_values(external: &mut Vec<Value>) {
         external.clear();
     }
     external.shrink_to_fit();
+}
+
+impl Block for Page {
+    fn location(&self) -> Option<(usize, usize)> {
+        let bytes = &self.packed.slice;
+        Some((bytes.as_ptr().addr(), ALLOCATION_HEADER_BYTES + bytes.len()))
+    }
+
+    fn copy(&self) -> Page {
+        let external = self.external_values().to_vec();
+        Page { packed: ThinArc::from_header_and_slice(external, &self.packed.slice), ..*self }
+    }
 }
 
 impl tree::TreeValue for Page {

@@ -140,8 +140,8 @@ fn random_operations_match_model_and_preserve_clones() {
         }
         assert_matches_model(&builder.finish(), &model);
 
-        let last_relocated = records.relocate_pages(b"", usize::MAX);
-        assert_eq!(last_relocated, model.keys().next_back().map(|key| Key::new(key)));
+        let last_relocated = records.relocate_after(b"", usize::MAX);
+        assert_eq!(last_relocated, model.keys().next_back().map(Vec::as_slice));
         assert_matches_model(&records, &model);
     }
 }

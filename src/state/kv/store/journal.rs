@@ -12,7 +12,7 @@
 //!
 //! The journal isn't replicated state: it isn't in snapshots, and nodes may keep different amounts.
 
-use std::ops::{Bound, RangeInclusive};
+use std::ops::{Bound, ControlFlow, RangeInclusive};
 use std::sync::Arc;
 
 use raft_model::Index;
@@ -23,7 +23,8 @@ use crate::kv::records::Record;
 use crate::kv::value::Value;
 use crate::kv::{Expiry, KeyRange};
 use crate::machine::key::Key;
-use crate::machine::tree::{self, Tree};
+use crate::machine::relocation::Relocator;
+use crate::machine::tree::{self, Tree, TreeCursor};
 
 /// The memory overhead of a change, excluding its key and old value.
 const CHANGE_OVERHEAD_BYTES: usize = 384;
@@ -74,7 +75,7 @@ struct SectionStats {
 
 /// The data needed to undo a change. The new value isn't stored: it is either the old value of the
 /// key's next change, or still in the store.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct UndoRecord {
     key: Key,
     pub(super) kind: ChangeKind,
@@ -267,6 +268,37 @@ impl ChangeJournal {
     }
 }
 
+/// Where a defragmentation pass continues in a [`ChangeJournal`].
+#[derive(Debug, Default)]
+pub(in crate::kv) struct JournalCursor {
+    by_id: TreeCursor<ChangeId>,
+    by_key: TreeCursor<(Key, ChangeId)>,
+    by_section: TreeCursor<(u8, ChangeId)>,
+}
+
+impl ChangeJournal {
+    /// Breaks when the step is over.
+    pub(in crate::kv) fn relocate(
+        &mut self,
+        cursor: &mut JournalCursor,
+        relocator: &mut Relocator,
+    ) -> ControlFlow<()> {
+        self.by_id.relocate_each(&mut cursor.by_id, relocator, |id, undo, relocator| {
+            // Two trees share the record, so it can only be replaced.
+            let mut copy = UndoRecord::clone(undo);
+            let has_new_contents = copy.relocate(relocator);
+            if has_new_contents {
+                *undo = Arc::new(copy);
+            }
+            if relocator.relocate(undo) || has_new_contents {
+                self.by_key.reinsert((undo.key.clone(), *id), Arc::clone(undo), relocator);
+            }
+        })?;
+        self.by_key.relocate_each(&mut cursor.by_key, relocator, |_, _, _| {})?;
+        self.by_section.relocate_each(&mut cursor.by_section, relocator, |_, (), _| {})
+    }
+}
+
 /// Returns the index of a key's section. An empty range start belongs to section 0.
 fn section_index(key: &[u8]) -> usize {
     key.first().copied().unwrap_or(0).into()
@@ -294,6 +326,20 @@ impl UndoRecord {
         let old = self.previous.as_ref()?;
         let expiry = old.expiry.as_ref().map_or(Expiry::Never, OwnedExpiry::as_expiry);
         Some(old.record.as_ref().to_key_version(self.key(), expiry))
+    }
+
+    /// Returns whether a block has moved.
+    fn relocate(&mut self, relocator: &mut Relocator) -> bool {
+        let mut has_moved = relocator.relocate(&mut self.key);
+        if let Some(OwnedKeyVersion { record, expiry }) = &mut self.previous {
+            if let Value::Plain(bytes) = &mut record.value {
+                has_moved |= relocator.relocate(bytes);
+            }
+            if let Some(OwnedExpiry::Session(name)) = expiry {
+                has_moved |= relocator.relocate(name);
+            }
+        }
+        has_moved
     }
 
     fn memory_usage(&self) -> usize {

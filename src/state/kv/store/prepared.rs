@@ -63,7 +63,7 @@ impl Store {
     pub(in crate::kv) fn adopt_prepared(&mut self) -> bool {
         let Some(PreparedStore(prepared)) = self.prepared.take() else { return false };
         // The node has defragmented its memory since the clone was made. Adopting the clone would undo that.
-        if prepared.relocation_count != self.relocation_count {
+        if !Arc::ptr_eq(&prepared.placement, &self.placement) {
             return false;
         }
         let mut prepared = Arc::unwrap_or_clone(prepared);

@@ -4,6 +4,7 @@ mod actions;
 mod changes;
 mod checkpoints;
 mod create_index;
+mod defragmentation;
 mod encodings;
 mod errors;
 mod events;

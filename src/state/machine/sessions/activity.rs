@@ -4,13 +4,16 @@
 //! Each log entry belongs to at most one session, so sessions are keyed by the index of an entry
 //! from their latest run.
 
+use std::ops::ControlFlow;
+
 use raft_model::{Index, LogTime};
 
 use super::lease::is_lease;
 use super::table::CLOSED_SEQ;
 use crate::machine::key::Key;
+use crate::machine::relocation::Relocator;
 use crate::machine::snapshot::SessionRecord;
-use crate::machine::tree::{Tree, TreeValue};
+use crate::machine::tree::{Tree, TreeCursor, TreeValue};
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ActivityIndex {
@@ -33,6 +36,9 @@ pub(super) struct LastActivity {
 }
 
 impl TreeValue for LastActivity {}
+
+/// Where a defragmentation pass continues in each queue.
+pub(super) type ActivityCursor = [TreeCursor<Index>; 2 * SessionClass::ALL.len()];
 
 /// Determines which expiry and eviction rules apply to a session.
 #[derive(Clone, Copy)]
@@ -67,6 +73,21 @@ impl SessionClass {
 }
 
 impl ActivityIndex {
+    /// Relocates the queues, and calls `visit` for each name. Breaks when the step is over.
+    pub(super) fn relocate(
+        &mut self,
+        cursor: &mut ActivityCursor,
+        relocator: &mut Relocator,
+        visit: impl Fn(&mut Key, &mut Relocator),
+    ) -> ControlFlow<()> {
+        let queues = self.without_keys.iter_mut().chain(&mut self.with_keys);
+        queues.zip(cursor).try_for_each(|(queue, cursor)| {
+            queue.relocate_each(cursor, relocator, |_, activity, relocator| {
+                visit(&mut activity.name, relocator);
+            })
+        })
+    }
+
     /// Adds a session.
     pub(crate) fn insert(&mut self, has_keys: bool, session: &SessionRecord<'_>, name: Key) {
         let queue = &mut self.queues_mut(has_keys)[SessionClass::from_record(session) as usize];

@@ -15,7 +15,9 @@ pub use query::{SessionQuery, SessionResponse};
 pub use rejection::CommandRejection;
 pub use state::{SequenceOutcome, SessionState};
 pub use table::SessionDeadline;
-pub(crate) use table::{Admission, CLOSED_SEQ, EntryStamp, SessionChange, SessionTable};
+pub(crate) use table::{
+    Admission, CLOSED_SEQ, EntryStamp, SessionChange, SessionCursor, SessionTable,
+};
 
 /// The size of a session's sequence number window. A command must satisfy
 /// `seq < lowest_seq + SESSION_WINDOW`, where `lowest_seq` is the lowest sequence number whose

@@ -8,6 +8,7 @@
 mod admission;
 mod diff;
 mod map;
+mod relocation;
 mod responses;
 
 use std::ops::Bound;
@@ -18,6 +19,7 @@ use raft_model::{Index, LogId, LogTime};
 
 pub(crate) use self::diff::SessionChange;
 use self::map::SessionMap;
+pub(crate) use self::relocation::SessionCursor;
 use self::responses::{ResponseRing, ResponseTotals};
 use super::activity::ActivityIndex;
 use super::rejection::CommandRejection;

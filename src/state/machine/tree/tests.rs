@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
+use crate::machine::relocation::Relocator;
 
 impl TreeValue for usize {}
 
@@ -227,4 +228,18 @@ fn bulk_loaded_tree_has_full_leaves_and_can_be_emptied_in_reverse() {
         }
         assert!(tree.root.is_none());
     }
+}
+
+#[test]
+fn relocation_merges_sparse_leaves_and_keeps_invariants() {
+    let mut tree = build_tree((0..10_000).map(scramble));
+    (0..10_000).filter(|key| key % 3 > 0).for_each(|key| _ = tree.remove(&scramble(key)));
+    let (original, mut visited) = (tree.clone(), Vec::new());
+    let (mut cursor, mut relocator) = (TreeCursor::Start, Relocator::default());
+    while !matches!(cursor, TreeCursor::End) {
+        relocator.start_step(10_000);
+        _ = tree.relocate_each(&mut cursor, &mut relocator, |key, _, _| visited.push(*key));
+    }
+    assert!(tree.iter().eq(original.iter()) && tree.iter().map(|(key, _)| key).eq(&visited));
+    assert!(tree.check_invariants() > 1.15 * original.check_invariants());
 }

@@ -4,12 +4,13 @@
 //! *checked out* of the tree, and its next changes need neither a search nor a hash.
 
 use std::mem;
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 
 use super::Session;
 use crate::machine::key::{Key, SearchKey, are_equal};
+use crate::machine::relocation::Relocator;
 use crate::machine::sessions::hash::session_hash;
-use crate::machine::tree::Tree;
+use crate::machine::tree::{Tree, TreeCursor};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct SessionMap {
@@ -73,6 +74,26 @@ impl SessionMap {
             tree.insert(name, session);
         }
         tree
+    }
+
+    /// Breaks when the step is over.
+    pub(super) fn relocate(
+        &mut self,
+        cursor: &mut TreeCursor<Key>,
+        relocator: &mut Relocator,
+    ) -> ControlFlow<()> {
+        self.tree.relocate_each(cursor, relocator, |name, session, relocator| {
+            relocator.relocate(name);
+            if let Some(owner) = &mut session.owner {
+                relocator.relocate(owner);
+            }
+            session.responses.relocate(relocator);
+        })
+    }
+
+    /// Makes an index's copy of a session's name share the block of the relocated one.
+    pub(super) fn share_name(&self, name: &mut Key, relocator: &mut Relocator) {
+        self.tree.share_key(name, relocator);
     }
 
     #[inline(always)]

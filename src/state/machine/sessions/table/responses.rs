@@ -10,6 +10,7 @@ use triomphe::Arc;
 
 use crate::machine::key::Key;
 use crate::machine::prefetch::prefetch_start;
+use crate::machine::relocation::Relocator;
 use crate::machine::sessions::CACHED_RESPONSE_OVERHEAD;
 use crate::machine::sessions::hash::response_hash;
 use crate::machine::snapshot::ResponseRecord;
@@ -113,6 +114,16 @@ impl ResponseRing {
         let count = ring.iter().take_while(|cached| cached.seq < lowest_seq).count();
         ring.drain(..count).for_each(|cached| totals.subtract(&cached));
         count
+    }
+
+    pub(super) fn relocate(&mut self, relocator: &mut Relocator) {
+        let Some(ring) = &mut self.0 else { return };
+        relocator.relocate(ring);
+        let ring = Arc::make_mut(ring);
+        relocator.relocate(ring);
+        for cached in ring {
+            relocator.relocate(&mut cached.response);
+        }
     }
 
     /// Frees the space that a burst of commands has left unused.
