@@ -25,8 +25,11 @@ pub(super) fn effective_limit(configured: Option<u64>, nodes_on_host: u64) -> Op
     })
 }
 
-/// How often the node samples its memory usage, unless it is idle.
-const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
+/// Unless the node is idle, it samples its memory usage again before growth at this rate could take
+/// it to its limit.
+const MAX_GROWTH_BYTES_PER_MILLISECOND: u64 = 1 << 20;
+const MIN_SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
+const MAX_SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Samples the memory usage of the process at a limited rate.
 #[derive(Debug, Default)]
@@ -38,17 +41,24 @@ impl MemorySampler {
     /// Returns the memory usage in bytes, or `None` if the previous sample is too recent.
     ///
     /// File-backed pages don't count, since the kernel can evict them. Swapped-out memory does.
-    pub(super) fn sample(&mut self, now: Time) -> Option<u64> {
+    pub(super) fn sample(&mut self, now: Time, limit: Option<u64>) -> Option<u64> {
         if now < self.next_sample_at {
             return None;
         }
-        self.next_sample_at = now + SAMPLE_INTERVAL;
-        let status = fs::read_to_string("/proc/self/status").ok()?;
-        Some(
-            anonymous_bytes(&status, || fs::read_to_string("/proc/self/smaps").ok())?
-                + parse_proc_size(&status, "VmSwap:").unwrap_or(0),
-        )
+        let usage = read_usage();
+        let room = limit.zip(usage).map_or(u64::MAX, |(limit, usage)| limit.saturating_sub(usage));
+        let interval = Duration::from_millis(room / MAX_GROWTH_BYTES_PER_MILLISECOND);
+        self.next_sample_at = now + interval.clamp(MIN_SAMPLE_INTERVAL, MAX_SAMPLE_INTERVAL);
+        usage
     }
+}
+
+fn read_usage() -> Option<u64> {
+    let status = fs::read_to_string("/proc/self/status").ok()?;
+    Some(
+        anonymous_bytes(&status, || fs::read_to_string("/proc/self/smaps").ok())?
+            + parse_proc_size(&status, "VmSwap:").unwrap_or(0),
+    )
 }
 
 /// The memory limit, and whether the process exceeds it anyway. Fragmentation can cause that: freed
@@ -121,8 +131,18 @@ mod tests {
             "the minimum tolerance applies"
         );
         let usage =
-            MemorySampler::default().sample(Time::ZERO).expect("Linux reports memory usage");
+            MemorySampler::default().sample(Time::ZERO, None).expect("Linux reports memory usage");
         assert!((100 << 10..1 << 40).contains(&usage), "{usage}");
+    }
+
+    #[test]
+    fn usage_is_sampled_more_often_near_limit() {
+        for (limit, interval) in [(1, MIN_SAMPLE_INTERVAL), (1 << 50, MAX_SAMPLE_INTERVAL)] {
+            let mut sampler = MemorySampler::default();
+            let is_sampled = [Duration::ZERO, interval / 2, interval]
+                .map(|time| sampler.sample(Time::ZERO + time, Some(limit)).is_some());
+            assert_eq!(is_sampled, [true, false, true]);
+        }
     }
 
     #[test]

@@ -237,7 +237,9 @@ impl EventLoop {
         while let Ok(report) = self.resources.reports.try_recv() {
             self.server.handle_report(report)?;
         }
-        if let Some(used_bytes) = self.resources.memory_sampler.sample(self.server.now) {
+        let max_memory = self.server.max_memory();
+        if let Some(used_bytes) = self.resources.memory_sampler.sample(self.server.now, max_memory)
+        {
             self.server.record_memory_usage(used_bytes);
         }
         if self.server.is_link_check_due() {

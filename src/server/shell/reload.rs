@@ -155,6 +155,10 @@ impl<I: Io> Server<I> {
         self.notify_driver(DriverInput::DescriptorLimit(max_clients));
     }
 
+    pub(crate) const fn max_memory(&self) -> Option<u64> {
+        self.memory.limit
+    }
+
     /// Records the memory usage of the process.
     pub(crate) fn record_memory_usage(&mut self, used_bytes: u64) {
         if let NodePhase::Serving(serving) = &mut self.phase {
