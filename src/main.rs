@@ -14,6 +14,7 @@ raft_ops::limit_huge_pages_at_start!();
 
 fn main() -> ExitCode {
     raft_ops::allocator::limit_arena_block_size(&ALLOCATOR);
+    raft_ops::allocator::limit_purge_delay(&ALLOCATOR);
     #[cfg(feature = "lua")]
     if let Some(exit_code) = raft_commands::lua::serve_if_child() {
         return exit_code;

@@ -3,7 +3,8 @@
 //! mimalloc retains freed arena memory for a second. Large reply buffers differ in size, so they
 //! rarely reuse each other's memory, and a few of them would push a process over its limit. Blocks
 //! outside the arenas are returned to the OS immediately, so this module lowers the maximum size of
-//! an arena block.
+//! an arena block. A node also shortens that delay: mimalloc keeps blocks of very different sizes in
+//! separate parts of an arena, so a second of writes may not fit into what deletions have just freed.
 //!
 //! This needs `unsafe`, because the mimalloc crate has no safe API for options and the alternatives
 //! don't work: mimalloc reads its environment variables before `main` could set them, and a C
@@ -19,8 +20,12 @@ use std::io::Read;
 
 use mimalloc::MiMalloc;
 
-/// `mi_option_arena_max_object_size` in `mimalloc.h`. The mimalloc crate has no constant for it.
+/// `mi_option_purge_delay` and `mi_option_arena_max_object_size` in `mimalloc.h`. The mimalloc crate
+/// has no constants for them.
+const PURGE_DELAY: c_int = 15;
 const ARENA_MAX_OBJECT_SIZE: c_int = 45;
+
+const MAX_PURGE_DELAY_MILLIS: c_long = 100;
 
 /// The largest block that may come from an arena: 16 MiB.
 const MAX_ARENA_BLOCK_KIB: c_long = 16 << 10;
@@ -42,12 +47,24 @@ unsafe extern "C" {
 // Inlined, so that a program without this allocator needn't link it.
 #[inline]
 pub fn limit_arena_block_size(_: &MiMalloc) {
+    lower_option(ARENA_MAX_OBJECT_SIZE, MAX_ARENA_BLOCK_KIB);
+}
+
+/// Makes the allocator return its free pages to the OS sooner. It is called like
+/// [`limit_arena_block_size`].
+#[inline]
+pub fn limit_purge_delay(_: &MiMalloc) {
+    lower_option(PURGE_DELAY, MAX_PURGE_DELAY_MILLIS);
+}
+
+#[inline]
+fn lower_option(option: c_int, max_value: c_long) {
     // SAFETY: The declarations are those of `mimalloc.h`. Both functions check the option's number, and access only
     // its entry in a static table. That needs no lock, since the process has no other thread yet.
     unsafe {
         // An operator may have set a lower limit in the environment.
-        if mi_option_get(ARENA_MAX_OBJECT_SIZE) > MAX_ARENA_BLOCK_KIB {
-            mi_option_set(ARENA_MAX_OBJECT_SIZE, MAX_ARENA_BLOCK_KIB);
+        if mi_option_get(option) > max_value {
+            mi_option_set(option, max_value);
         }
     }
 }
