@@ -10,6 +10,7 @@ pub(crate) mod etcd;
 mod etcd_calls;
 mod etcd_programs;
 mod feature_level;
+mod fragmentation;
 mod full_store;
 mod health;
 mod large_replies;
