@@ -14,6 +14,9 @@ use crate::machine::tree::{Tree, TreeBuilder, TreeCursor, TreeValue};
 const TTL_HASH_TAG: u8 = 7;
 const SESSION_HASH_TAG: u8 = 8;
 
+/// The index has its own copy of each key. The estimated overhead of a key covers this much of it.
+const COVERED_KEY_BYTES: usize = 64;
+
 /// The expiring keys, indexed by key, by expiry time and by session. Permanent keys, the common
 /// case, aren't included. Cloning is O(1).
 #[derive(Clone, Debug, Default)]
@@ -26,6 +29,8 @@ pub(super) struct ExpiryIndex {
     /// [`ExpiryIndex::pop_changed_session`] returns them.
     changed_sessions: Vec<Key>,
     hash_sum: u128,
+    /// The bytes of all keys beyond [`COVERED_KEY_BYTES`] each.
+    long_key_bytes: u64,
 }
 
 /// The owned form of an [`Expiry`], for a key that isn't permanent.
@@ -73,6 +78,7 @@ impl ExpiryIndex {
             // The trees share one copy of a long key.
             owned_key = stored_key;
         }
+        self.long_key_bytes += uncovered_bytes(key);
         self.hash_sum = self.hash_sum.wrapping_add(expiry_hash(key, owned_expiry.as_expiry()));
         match owned_expiry {
             OwnedExpiry::Time(expires_at) => self.by_time.insert((expires_at, owned_key), ()),
@@ -101,8 +107,9 @@ impl ExpiryIndex {
         }
     }
 
-    /// Removes a key's old expiry from `by_time` or `by_session`, and from the hash sum.
+    /// Removes a key's old expiry from `by_time` or `by_session`, and from the sums.
     fn remove_secondary_entries(&mut self, key: &[u8], expiry: OwnedExpiry) {
+        self.long_key_bytes -= uncovered_bytes(key);
         self.hash_sum = self.hash_sum.wrapping_sub(expiry_hash(key, expiry.as_expiry()));
         match expiry {
             OwnedExpiry::Time(expires_at) => {
@@ -117,6 +124,10 @@ impl ExpiryIndex {
                 }
             }
         }
+    }
+
+    pub(super) const fn long_key_bytes(&self) -> u64 {
+        self.long_key_bytes
     }
 
     /// The earliest time at which a key expires.
@@ -301,6 +312,7 @@ impl ExpiryIndexBuilder {
     /// Adds a key, which must be greater than all previous keys.
     pub(super) fn push(&mut self, key: &[u8], expiry: Expiry<'_>) {
         let Some(owned_expiry) = OwnedExpiry::from_expiry(expiry) else { return };
+        self.index.long_key_bytes += uncovered_bytes(key);
         self.index.hash_sum = self.index.hash_sum.wrapping_add(expiry_hash(key, expiry));
         let key = Key::new(key);
         match &owned_expiry {
@@ -330,6 +342,10 @@ impl ExpiryIndexBuilder {
             self.index.by_time.insert(time_and_key, ());
         }
     }
+}
+
+const fn uncovered_bytes(key: &[u8]) -> u64 {
+    key.len().saturating_sub(COVERED_KEY_BYTES) as u64
 }
 
 /// The smallest possible [`ExpiryIndex::by_time`] key that is later than `time`.
@@ -369,5 +385,25 @@ pub(super) fn expiry_hash(key: &[u8], expiry: Expiry<'_>) -> u128 {
             .bytes(name)
             .bytes(key)
             .finish(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_keys_count_while_they_expire_however_the_index_was_built() {
+        let (key, at) = ([7; 500], |time| Expiry::At(LogTime(time)));
+        let mut builder = ExpiryIndexBuilder::default();
+        builder.push(&key, at(1));
+        let mut index = builder.finish();
+        index.set(b"short", at(1));
+        for expiry in [at(2), Expiry::WithSession(b"session"), at(3)] {
+            assert_eq!(index.long_key_bytes(), 436);
+            index.set(&key, expiry);
+        }
+        index.set(&key, Expiry::Never);
+        assert_eq!(index.long_key_bytes(), 0);
     }
 }

@@ -295,7 +295,8 @@ impl Store {
 
     /// The estimated memory used by the keys and values, including data structure overhead.
     pub fn memory_usage(&self) -> u64 {
-        self.bytes + (self.len() + self.expiring_key_count()) * KEY_OVERHEAD_BYTES
+        let overhead_bytes = (self.len() + self.expiring_key_count()) * KEY_OVERHEAD_BYTES;
+        self.bytes + overhead_bytes + self.expiry_index.long_key_bytes()
     }
 
     /// The store's contribution to the state hash: the sum of the hashes of all keys and their
