@@ -150,7 +150,7 @@ impl Executor for StoreService {
     }
 
     fn is_heavy_entry(&self, entry: EntryRef<'_>, min_effects: usize) -> bool {
-        !self.prepared_stores.is_next(entry.id())
+        !self.prepared_stores.has_usable(entry.id(), self.store())
             && raft_state::kv::ExecutedCommand::from_entry(entry).is_some_and(|executed| {
                 executed.effect_count() >= min_effects && self.store().should_prepare(&executed)
             })

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use raft_model::LogId;
-use raft_state::kv::{Machine, PreparedStore};
+use raft_state::kv::{Machine, PreparedStore, Store};
 
 /// The limit is low because each prepared store holds its own copy of the data that its entry
 /// changed. An entry without a prepared store has its effects applied as on a follower.
@@ -26,14 +26,20 @@ impl PreparedStores {
         MAX_PREPARED_STORES.saturating_sub(self.0.len())
     }
 
+    /// Whether `store` will adopt a prepared store for the entry `id`, which it applies next.
+    pub(super) fn has_usable(&self, id: LogId, store: &Store) -> bool {
+        self.is_next(id) && !self.0[0].1.is_outdated(store)
+    }
+
     /// Whether the first store is for this entry.
-    pub(super) fn is_next(&self, id: LogId) -> bool {
+    fn is_next(&self, id: LogId) -> bool {
         self.0.front().is_some_and(|(entry_id, _)| *entry_id == id)
     }
 
     /// Adds the store for the last log entry, or for an expensive entry that is about to be
-    /// applied.
+    /// applied. It replaces an outdated one.
     pub(super) fn insert(&mut self, id: LogId, prepared: PreparedStore) {
+        self.0.retain(|(entry_id, _)| *entry_id != id);
         let position = self.0.partition_point(|(entry_id, _)| entry_id.index < id.index);
         self.0.insert(position, (id, prepared));
     }

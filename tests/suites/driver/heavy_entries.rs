@@ -5,7 +5,7 @@ use raft_commands::redis::Reply;
 use raft_wire::{Consistency, RequestBody};
 
 use super::cluster::{Cluster, ClusterSpec};
-use super::execution::{call, redis_cluster, redis_read, redis_write};
+use super::execution::{call, redis_cluster, redis_read, redis_write, wait_for_replies};
 
 const ELEMENT_COUNT: usize = 20_000;
 
@@ -37,6 +37,30 @@ fn followers_keep_replicating_while_applying_heavy_entry() {
     cluster.stalled_executors.clear();
     cluster.converge();
     assert_eq!(call(&mut cluster, follower, redis_read("LLEN list")), Reply::count(ELEMENT_COUNT));
+}
+
+#[test]
+fn leader_uses_its_executor_again_if_it_has_defragmented_since_the_execution() {
+    let (mut cluster, leader) =
+        redis_cluster(ClusterSpec { max_memory: Some(1 << 30), ..ClusterSpec::default() });
+    let last_index = |cluster: &mut Cluster| cluster.node(leader).driver.raft().last_log_id().index;
+    let index_before = last_index(&mut cluster);
+    cluster.isolate(leader);
+    let push = redis_write(&format!("RPUSH list{}", " element".repeat(ELEMENT_COUNT)));
+    let request_id = cluster.send(leader, 5000, push);
+    cluster.run_until("the entry", |cluster| last_index(cluster) > index_before);
+    cluster.node(leader).driver.record_memory_usage(900 << 20);
+    assert!(cluster.node(leader).driver.is_defragmenting());
+    cluster.run_until("the pass", |cluster| !cluster.node(leader).driver.is_defragmenting());
+
+    cluster.stalled_executors.extend([leader]);
+    cluster.heal();
+    cluster.run_until("a job", |cluster| cluster.node(leader).executor_job.is_some());
+    assert_eq!(cluster.node(leader).store().key_count(), 0);
+    cluster.stalled_executors.clear();
+    assert_eq!(wait_for_replies(&mut cluster, request_id), [Reply::count(ELEMENT_COUNT)]);
+    let reply = call(&mut cluster, leader, redis_write("RPUSH list last"));
+    assert_eq!(reply, Reply::count(ELEMENT_COUNT + 1));
 }
 
 #[test]

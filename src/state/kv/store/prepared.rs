@@ -25,6 +25,16 @@ use crate::kv::{ExecutedCommand, Machine};
 #[derive(Clone, Debug)]
 pub struct PreparedStore(Arc<Store>);
 
+impl PreparedStore {
+    /// Whether `store` has defragmented its memory since the clone was made. Adopting the clone
+    /// would undo that.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_outdated(&self, store: &Store) -> bool {
+        !Arc::ptr_eq(&self.0.placement, &store.placement)
+    }
+}
+
 impl Machine {
     /// Applies an entry with effects to this clone, and returns the store that the original can adopt for it.
     #[doc(hidden)]
@@ -61,11 +71,8 @@ impl Store {
     /// entry. Returns false if there is no usable one, in which case the caller must apply the
     /// entry's effects.
     pub(in crate::kv) fn adopt_prepared(&mut self) -> bool {
-        let Some(PreparedStore(prepared)) = self.prepared.take() else { return false };
-        // The node has defragmented its memory since the clone was made. Adopting the clone would undo that.
-        if !Arc::ptr_eq(&prepared.placement, &self.placement) {
-            return false;
-        }
+        let usable = self.prepared.take().filter(|prepared| !prepared.is_outdated(self));
+        let Some(PreparedStore(prepared)) = usable else { return false };
         let mut prepared = Arc::unwrap_or_clone(prepared);
         // Keep this store's journal, because the node may have trimmed it since the clone was made. The entry has
         // added no change to the journal, so only these two fields can be newer in the clone.
