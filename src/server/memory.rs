@@ -35,6 +35,7 @@ const MAX_SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Debug, Default)]
 pub(super) struct MemorySampler {
     next_sample_at: Time,
+    has_disabled_huge_pages: bool,
 }
 
 impl MemorySampler {
@@ -50,6 +51,16 @@ impl MemorySampler {
         let interval = Duration::from_millis(room / MAX_GROWTH_BYTES_PER_MILLISECOND);
         self.next_sample_at = now + interval.clamp(MIN_SAMPLE_INTERVAL, MAX_SAMPLE_INTERVAL);
         usage
+    }
+
+    /// Keeps freed memory free. Otherwise `khugepaged` collapses a range with only one used page
+    /// into a huge page, and so undoes defragmentation. Huge pages speed up lookups, so a node
+    /// keeps them as long as it has room.
+    pub(super) fn disable_huge_pages(&mut self) {
+        if !std::mem::replace(&mut self.has_disabled_huge_pages, true) {
+            // If a sandbox forbids this call, the only effect is higher memory use.
+            let _ = rustix::thread::disable_transparent_huge_pages(true);
+        }
     }
 }
 

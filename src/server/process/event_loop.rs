@@ -241,6 +241,11 @@ impl EventLoop {
         if let Some(used_bytes) = self.resources.memory_sampler.sample(self.server.now, max_memory)
         {
             self.server.record_memory_usage(used_bytes);
+            if self.resources.signals.owns_process()
+                && self.server.driver().is_some_and(Driver::is_defragmenting)
+            {
+                self.resources.memory_sampler.disable_huge_pages();
+            }
         }
         if self.server.is_link_check_due() {
             self.server.check_links(tcp_info::read_counters);

@@ -278,6 +278,7 @@ fn defragmentation_starts_early_for_large_excess_and_skips_backoff_if_excess_gro
         (300, false, "the excess is less than half of the room"),
         (400, true, "new data would soon use up the room"),
         (410, false, "the allocator needs time to release memory"),
+        (350, false, "the pass has helped"),
         (450, true, "the last pass can't have removed this excess"),
     ] {
         cluster.node(1).driver.record_memory_usage(usage_mib << 20);

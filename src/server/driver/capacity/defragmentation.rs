@@ -13,6 +13,9 @@ use crate::driver::replica::Replica;
 /// An excess of `limit / MARGIN_DIVISOR` is harmless even in a full store.
 const MARGIN_DIVISOR: u64 = 32;
 
+/// A process is near its limit with less room than `limit / NEAR_LIMIT_DIVISOR`.
+const NEAR_LIMIT_DIVISOR: u64 = 8;
+
 /// The work per iteration, in bytes to copy. This takes a few milliseconds.
 const MAX_STEP_BYTES: u64 = 8 << 20;
 
@@ -27,9 +30,10 @@ pub(super) struct DefragSchedule {
     /// As of the latest sample.
     room: u64,
     margin: u64,
-    /// The lowest excess since the last pass started.
+    /// The excess when the last pass started, and the lowest since then.
+    initial_excess: u64,
     min_excess: u64,
-    /// The earliest time for the next pass, unless the excess grows.
+    /// The earliest time for the next pass, unless the excess grows again.
     next_pass_at: Time,
     /// The number of consecutive passes without a lasting effect.
     ineffective_passes: u32,
@@ -42,14 +46,17 @@ impl DefragSchedule {
         self.room = limit.saturating_sub(usage);
         self.margin = limit / MARGIN_DIVISOR;
         self.min_excess = self.min_excess.min(excess);
+        // If a pass hasn't helped, the excess may be something else that grows, such as a log in
+        // memory. Only near the limit is another pass worth trying at once.
+        let has_helped = self.min_excess + self.margin / 2 < self.initial_excess;
+        let has_returned = excess > self.min_excess + self.margin
+            && (has_helped || self.room < limit / NEAR_LIMIT_DIVISOR);
         // A large excess is removed early, because writes continue during the pass.
         if excess <= self.margin.max(self.room / 2) {
             self.ineffective_passes = 0;
-        } else if !self.is_in_pass
-            && (self.next_pass_at <= now || excess > self.min_excess + self.margin)
-        {
+        } else if !self.is_in_pass && (self.next_pass_at <= now || has_returned) {
             self.is_in_pass = true;
-            self.min_excess = excess;
+            (self.initial_excess, self.min_excess) = (excess, excess);
         }
     }
 
@@ -65,6 +72,23 @@ impl DefragSchedule {
             self.next_pass_at =
                 now + BACKOFF * (1 << self.ineffective_passes.min(MAX_BACKOFF_DOUBLINGS));
             self.ineffective_passes += 1;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn growth_ends_the_backoff_only_if_passes_help_or_the_limit_is_near() {
+        for (usages, expected) in [([2000, 2200], false), ([1500, 2200], true), ([2000, 2900], true)] {
+            let mut schedule = DefragSchedule::default();
+            schedule.record_usage(Time::ZERO, 2000, 1000, 3200);
+            assert!(schedule.is_in_pass);
+            (schedule.is_in_pass, schedule.next_pass_at) = (false, Time::ZERO + BACKOFF);
+            usages.into_iter().for_each(|usage| schedule.record_usage(Time::ZERO, usage, 1000, 3200));
+            assert_eq!(schedule.is_in_pass, expected, "{usages:?}");
         }
     }
 }

@@ -125,4 +125,7 @@ fn node_stays_within_memory_limit_and_accepts_writes_as_types_and_sizes_change()
         let deleted = names.split_off(names.len() * rng.random_range(5..60) / 100);
         store.delete(&deleted);
     }
+    // Otherwise the kernel would refill the freed memory, in a history of ten seconds or more.
+    let status = fs::read_to_string(&store.status_path).expect("the node should be running");
+    assert!(status.contains("THP_enabled:\t0"), "{status}");
 }
