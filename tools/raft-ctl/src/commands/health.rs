@@ -177,7 +177,7 @@ pub(super) fn format_issue(issue: &HealthIssue) -> String {
 /// The cluster's issues, followed by those of the local host, where other programs may use the same
 /// client certificate as this command.
 pub(super) fn all_issues(cluster: &ClusterStatus, context: &Context) -> Vec<HealthIssue> {
-    let mut issues = cluster_issues(cluster);
+    let mut issues = cluster_issues(cluster, &context.command_prefix());
     let validity = context.auth.validity();
     if let Some(message) = validity.and_then(|validity| validity.warning(SystemTime::now())) {
         issues.push(HealthIssue::new(HealthCode::ClientCertificateEnds, None, message));
@@ -185,12 +185,12 @@ pub(super) fn all_issues(cluster: &ClusterStatus, context: &Context) -> Vec<Heal
     issues
 }
 
-/// The cluster's issues, most serious first.
-pub(super) fn cluster_issues(cluster: &ClusterStatus) -> Vec<HealthIssue> {
+/// The cluster's issues, most serious first. Advice starts its commands with `raft_ctl`.
+pub(super) fn cluster_issues(cluster: &ClusterStatus, raft_ctl: &str) -> Vec<HealthIssue> {
     let mut issues = Vec::new();
     check_quorum_and_members(cluster, &mut issues);
     check_state_hashes(cluster, &mut issues);
-    issues.extend(peers::peer_issues(cluster));
+    issues.extend(peers::peer_issues(cluster, raft_ctl));
     for node in &cluster.nodes {
         let mut add_issue =
             |code, message| issues.push(HealthIssue::new(code, node.raw_id(), message));

@@ -181,11 +181,11 @@ impl Network {
     }
 
     /// Advises a leadership transfer if that would avoid a bad link. It has no final full stop.
-    pub(super) fn transfer_advice(&self) -> Option<String> {
+    pub(super) fn transfer_advice(&self, raft_ctl: &str) -> Option<String> {
         let (leader, (fault, target)) = (self.leader?, self.better_leader()?);
         Some(format!(
             "Node {leader} leads, but {fault}. Node {target} reaches all running voters: run \
-             `raft-ctl transfer-leader {target}` on a host that reaches node {leader}"
+             `{raft_ctl} transfer-leader {target}` on a host that reaches node {leader}"
         ))
     }
 }
@@ -410,7 +410,7 @@ mod tests {
             let is_good = |node| !is_bad_host(node) && (1..=size).all(|peer| reaches(node, peer));
             let best = network.candidates.iter().copied().find(|node| is_good(*node));
             assert_eq!(target(&network), best.filter(|_| !is_good(leader)), "seed {seed}");
-            advice_count += usize::from(network.transfer_advice().is_some());
+            advice_count += usize::from(network.transfer_advice("raft-ctl").is_some());
         }
         assert!(advice_count > 500, "{advice_count}");
     }

@@ -330,7 +330,7 @@ fn whoami(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
         let message = match context.auth.certificate_user() {
             Some(user) => format!(
                 "you aren't a user: your certificate names {user}, and the cluster has no such \
-                 user. An admin adds it with `raft-ctl user add {user} --role ROLE`"
+                 user. An admin must add that user; see `raft-ctl user add --help`"
             ),
             None => "you aren't a user: connect with a user's token or certificate \
                      (--token-file, --cert)"

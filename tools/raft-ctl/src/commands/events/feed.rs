@@ -122,6 +122,7 @@ impl EventFeed {
             saturated_leader: self.saturated_leader,
             // The web UI shows it among the health issues.
             transfer_advice: None,
+            raft_ctl: None,
         }
     }
 }

@@ -62,6 +62,8 @@ pub(crate) struct ClusterEvents {
     pub(crate) saturated_leader: Option<SaturatedLeader>,
     /// The leadership transfer that would avoid a bad link, according to the nodes' status.
     pub(crate) transfer_advice: Option<String>,
+    /// The start of a command for this cluster. `None` if the events come from files alone.
+    pub(crate) raft_ctl: Option<String>,
 }
 
 /// A leader that is at its connection limit. This comes from its status, since no event shows
@@ -169,8 +171,9 @@ pub(super) fn collect_available(
         events.iter().map(|event| event.node.number()).collect();
 
     let saturated_leader = cluster.as_ref().and_then(|(_, status)| SaturatedLeader::find(status));
-    let transfer_advice =
-        cluster.as_ref().and_then(|(_, status)| Network::observe(status).transfer_advice());
+    let raft_ctl = cluster.as_ref().map(|(context, _)| context.command_prefix());
+    let transfer_advice = (cluster.as_ref().zip(raft_ctl.as_deref()))
+        .and_then(|((_, status), raft_ctl)| Network::observe(status).transfer_advice(raft_ctl));
     let mut sources = Vec::new();
     if let Some((context, status)) = cluster {
         sources.extend(status.nodes.into_iter().map(|node| EventSource::from_node(node, context)));
@@ -198,6 +201,7 @@ pub(super) fn collect_available(
             unresponsive_nodes,
             saturated_leader,
             transfer_advice,
+            raft_ctl,
         },
         sources,
     ))

@@ -159,7 +159,8 @@ impl<'a> Timeline<'a> {
         } else {
             format!(
                 "Put the directory back; or start the node with --join and, while there is a \
-                 leader, run `raft-ctl members replace {node}`"
+                 leader, run `{} members replace {node}`",
+                self.raft_ctl()
             )
         };
         Some(format!("Node {node} lacks its data directory, and has no vote. {remedy}."))

@@ -173,6 +173,10 @@ impl<'a> Timeline<'a> {
         Some(unix_millis(saturated.observed_at))
     }
 
+    pub(super) fn raft_ctl(&self) -> &'a str {
+        self.cluster_events.raft_ctl.as_deref().unwrap_or("raft-ctl")
+    }
+
     pub(super) fn transfer_advice(&self) -> Option<&'a str> {
         self.cluster_events.transfer_advice.as_deref()
     }

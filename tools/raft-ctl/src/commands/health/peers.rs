@@ -21,11 +21,11 @@ pub(super) const PEER_CODES: [HealthCode; 4] =
 const ONE_WAY_MARGIN: Duration = Duration::from_secs(1);
 
 /// Returns the issues, causes before their effects.
-pub(super) fn peer_issues(cluster: &ClusterStatus) -> Vec<HealthIssue> {
+pub(super) fn peer_issues(cluster: &ClusterStatus, raft_ctl: &str) -> Vec<HealthIssue> {
     let network = Network::observe(cluster);
     let mut issues = connection_issues(cluster);
     issues.extend(loss_issues(cluster, &network));
-    if let (Some(last), Some(advice)) = (issues.last_mut(), network.transfer_advice()) {
+    if let (Some(last), Some(advice)) = (issues.last_mut(), network.transfer_advice(raft_ctl)) {
         last.message += &format!(". {advice}");
     }
     // Loss at the leader delays all followers, none of which is at fault.
