@@ -195,7 +195,9 @@ fn rate_search_without_result_exits_with_1() {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     let command_line =
         bench_command_line("put --max-p99 1us --rate 20 --seconds 3 --warm-up 0 --json");
-    let search = &parse_report(&cluster.try_ctl(&command_line).expect_code(1))["search"];
+    let report = parse_report(&cluster.try_ctl(&command_line).expect_code(1));
+    assert_ne!(report["bottleneck"]["resource"], "rate", "the cluster kept up, but too slowly");
+    let search = &report["search"];
     assert_eq!(search["rate"], Value::Null);
     assert_eq!(field_values(&search["steps"], "rate"), [20.0, 10.0]);
     assert_eq!(field_values(&search["steps"], "verdict"), ["too_slow"; 2]);

@@ -97,6 +97,11 @@ impl RunFigures {
             let advice = "raise --rate, or omit it to find the peak";
             return Resource::Rate.because("the cluster kept up", advice);
         }
+        self.explain_latency()
+    }
+
+    /// Looks for a saturated resource, even if the cluster kept up.
+    pub(super) fn explain_latency(&self) -> Bottleneck {
         if let Some(bottleneck) = self.check_threads() {
             return bottleneck;
         }
@@ -198,12 +203,12 @@ impl RunFigures {
             format_share(load.disk.busy_share)
         );
         let unloaded_time = self.round_trip.idle + load.heartbeat.idle + load.disk.sync_time;
-        if self.request_time <= UNLOADED_FACTOR * unloaded_time + WAKEUP_TIME {
+        if !self.has_kept_up && self.request_time <= UNLOADED_FACTOR * unloaded_time + WAKEUP_TIME {
             let evidence = format!("with only {}, {usage}", format_count(self.max_in_flight));
             return Resource::InFlight.because(evidence, "raise --clients or --depth");
         }
         let advice = "run longer, with --per-second, and watch `raft-ctl top` meanwhile";
-        Resource::Unknown.because(format!("requests queued, although {usage}"), advice)
+        Resource::Unknown.because(format!("nothing was saturated: {usage}"), advice)
     }
 
     fn describe_missing_load(&self, missing: MissingLoad) -> Bottleneck {

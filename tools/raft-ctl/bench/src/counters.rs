@@ -34,7 +34,7 @@ pub(super) enum MissingLoad {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ClusterLoad {
     pub(super) leader: u16,
-    /// That of the busiest node.
+    /// The busiest one that requests wait for.
     pub(super) event_loop: LoopLoad,
     /// The slowest disk that a quorum needs.
     pub(super) disk: DiskLoad,
@@ -139,15 +139,19 @@ fn cluster_load(nodes: &[NodeCounters<'_>], status: &StatusReply) -> Option<Clus
     };
     let demand = |it: &LoopLoad| it.busy_share + it.wait_share;
     let overloaded = leader.after.get("overloaded").map(String::as_str);
-    leader.event_loop()?;
+    let request_count = total(["reads", "writes"]).max(1.0);
+    // Stale reads are spread over the nodes. The others only answer the benchmark's observer.
+    let serving = nodes.iter().filter(|it| it.increase("reads").unwrap_or(0.0) > request_count / 10.0);
+    let voter_loops = nodes.iter().filter(|it| voters.contains(&it.node)).filter_map(NodeCounters::event_loop);
+    let needed = [leader.event_loop()?, slowest_of_quorum(voter_loops, voters.len(), demand)];
     Some(ClusterLoad {
         leader: leader.node.number(),
-        event_loop: (nodes.iter().filter_map(NodeCounters::event_loop))
+        event_loop: (serving.filter_map(NodeCounters::event_loop).chain(needed))
             .max_by(|a, b| demand(a).total_cmp(&demand(b)))?,
         disk: slowest_of_quorum(disks, voters.len(), |disk| disk.sync_time),
         heartbeat: slowest_of_quorum(heartbeats, voters.len(), |trip| trip.loaded),
         request_time: total(["read_seconds", "write_seconds"])
-            / total(["reads", "writes"]).max(1.0),
+            / request_count,
         overloaded: OverloadedResource::ALL
             .iter()
             .copied()

@@ -116,7 +116,9 @@ fn run_once(
         return Ok(report_early_interrupt(runner));
     };
     let per_second = args.per_second.then(|| measurement.second_summaries.clone());
-    let mut report = BenchReport { search, per_second, ..report };
+    let bottleneck = search.as_mut().and_then(|search| search.bottleneck.take());
+    let bottleneck = bottleneck.unwrap_or(report.bottleneck);
+    let mut report = BenchReport { search, per_second, bottleneck, ..report };
     report.warnings.extend(report.search.as_ref().and_then(RateSearch::warning));
     if out.is_json() {
         out.print_json(&report)?;

@@ -34,6 +34,7 @@ pub(super) enum ConnectError {
 
 pub(super) struct ConnectionPool<'a> {
     plan: &'a BenchPlan,
+    cluster: &'a TargetCluster,
     handshake: HandshakeOptions,
     pub(super) targets: TargetSelector<'a>,
     pub(super) connections: Vec<BenchConnection>,
@@ -56,6 +57,7 @@ impl<'a> ConnectionPool<'a> {
         };
         Ok(ConnectionPool {
             plan,
+            cluster,
             handshake: HandshakeOptions::new(None, StartNumber(rand::random()))
                 .with_auth(&cluster.auth),
             targets: TargetSelector::new(cluster, plan.routing()),
@@ -82,10 +84,19 @@ impl<'a> ConnectionPool<'a> {
         self.connections[index].connect(target, &self.handshake, registry, self.plan.timeout)
     }
 
+    /// The node that has no room for this connection. A node is also busy for other reasons, so its
+    /// health must confirm that.
+    pub(super) fn connection_limit(&self, index: usize) -> Option<ConnectionLimit> {
+        let limit = self.connections[index].suspected_limit()?;
+        self.cluster.observer.view().is_at_connection_limit(limit.node).then_some(limit)
+    }
+
     /// Opens all connections. Those that keep failing are left to the run, which counts their errors.
     pub(super) fn open_all(&mut self, should_stop: impl Fn() -> bool) -> Result<(), ConnectError> {
         let is_awaited =
-            |it: &BenchConnection| !it.is_ready() && it.failure_count < MAX_FAILURES_AT_LIMIT;
+            |it: &BenchConnection| {
+            !it.is_ready() && (it.failure_count < MAX_FAILURES_AT_LIMIT || it.suspected_limit().is_some())
+        };
         let mut events = Events::with_capacity(MAX_HANDSHAKES);
         let mut progress_at = Instant::now();
         while self.connections.iter().any(is_awaited)
@@ -143,6 +154,6 @@ impl<'a> ConnectionPool<'a> {
         let connection = &mut self.connections[index];
         connection.close();
         connection.failure_count += 1;
-        connection.suspected_limit().map_or(Ok(()), |limit| Err(ConnectError::Limit(limit)))
+        self.connection_limit(index).map_or(Ok(()), |limit| Err(ConnectError::Limit(limit)))
     }
 }

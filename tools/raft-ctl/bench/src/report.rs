@@ -228,7 +228,7 @@ impl BenchReport {
             warnings: Vec::new(),
             search: None,
             per_second: None,
-            bottleneck: measurement.bottleneck(),
+            bottleneck: measurement.figures().find_bottleneck(),
             circumstances: Circumstances::new(measurement.started_at, cluster),
         };
         BenchReport { warnings: report.collect_warnings(plan), ..report }

@@ -15,7 +15,7 @@ use raft_ctl_core::progress::Progress;
 use raft_model::Index;
 use raft_wire::Consistency;
 
-use super::bottleneck::{Bottleneck, RunFigures};
+use super::bottleneck::RunFigures;
 use super::clean;
 use super::cluster::{TargetCluster, read_log_time};
 use super::counters::{ClusterLoad, CounterSample, MissingLoad, RoundTrip};
@@ -74,13 +74,13 @@ impl Measurement {
         self.per_second(self.totals.op_count + 1) >= rate * MIN_THROUGHPUT_RATIO
     }
 
-    pub(super) fn bottleneck(&self) -> Bottleneck {
+    pub(super) fn figures(&self) -> RunFigures {
         let plan = &self.plan;
         let max_in_flight = u64::from(plan.client_count) * u64::from(plan.pipeline_depth);
         let rate = self.per_second(self.totals.op_count);
         let latency = self.totals.latencies(&[LatencyKind::Read, LatencyKind::Write]).mean() / 1e9;
         let write_bytes = plan.keys_per_request as usize * (plan.key_bytes + plan.value_bytes);
-        let figures = RunFigures {
+        RunFigures {
             has_kept_up: plan.rate.is_some_and(|rate| self.has_reached(rate)),
             max_in_flight,
             // An open loop's latency includes the wait for a free slot. Little's law bounds the rest.
@@ -90,8 +90,7 @@ impl Measurement {
             round_trip: self.round_trip,
             health_message: self.overload_message.clone(),
             load: self.load,
-        };
-        figures.find_bottleneck()
+        }
     }
 
     /// Converts a count into a rate over the measured period.
@@ -247,7 +246,7 @@ impl BenchRunner<'_> {
         thread::scope(|scope| {
             let spawn_worker = |(worker_id, pool)| {
                 let recorder = timeline.new_recorder(shared.window);
-                let worker = Worker::new((worker_id, pool), plan, self.cluster, shared, recorder);
+                let worker = Worker::new((worker_id, pool), plan, shared, recorder);
                 spawn(scope, &format!("load {worker_id}"), || worker.run())
             };
             let threads: io::Result<Vec<_>> = (0..).zip(pools).map(spawn_worker).collect();

@@ -5,6 +5,7 @@ use std::time::Duration;
 use raft_ctl_core::error::CliError;
 use serde::Serialize;
 
+use super::bottleneck::Bottleneck;
 use super::limits::{quantile_us, round_to_tenth};
 use super::plan::BenchPlan;
 use super::runner::{BenchRunner, Measurement};
@@ -28,6 +29,9 @@ pub(super) struct RateSearch {
     /// The highest rate that has passed.
     pub(super) rate: Option<f64>,
     pub(super) steps: Vec<SearchStep>,
+    /// What limited the lowest rate that has failed.
+    #[serde(skip)]
+    pub(super) bottleneck: Option<Bottleneck>,
 }
 
 /// The result of one rate.
@@ -52,7 +56,7 @@ pub(super) enum StepVerdict {
 
 impl RateSearch {
     pub(super) fn new(max_p99: Duration) -> RateSearch {
-        RateSearch { max_p99_us: max_p99.as_micros() as f64, rate: None, steps: Vec::new() }
+        RateSearch { max_p99_us: max_p99.as_micros() as f64, rate: None, steps: Vec::new(), bottleneck: None }
     }
 
     /// Runs the search, and calls `on_step` after each rate. Returns the measurement of the best
@@ -79,6 +83,9 @@ impl RateSearch {
             };
             let step = self.evaluate(target_rate, &measurement);
             on_step(&step)?;
+            if step.verdict != StepVerdict::Ok {
+                self.bottleneck = Some(measurement.figures().explain_latency());
+            }
             // Keep the earlier measurement only if it passed and this one failed.
             let candidate = best.filter(|_| self.rate.is_some() && step.verdict != StepVerdict::Ok);
             let candidate = candidate.unwrap_or(measurement);

@@ -14,7 +14,6 @@ use mio::Events;
 use raft_client::ReplyReader;
 use raft_model::Index;
 
-use super::cluster::TargetCluster;
 use super::connection::BenchConnection;
 use super::ledger::WriteLedger;
 use super::overhead::{CpuSample, GeneratorOverhead, MIN_DELAY};
@@ -66,7 +65,6 @@ impl WorkerStats {
 /// One thread of the load generator.
 pub(super) struct Worker<'a> {
     plan: &'a BenchPlan,
-    cluster: &'a TargetCluster,
     shared: &'a SharedState,
     pool: ConnectionPool<'a>,
     generator: DataGenerator,
@@ -90,7 +88,6 @@ impl<'a> Worker<'a> {
     pub(super) fn new(
         (worker_id, pool): (u16, ConnectionPool<'a>),
         plan: &'a BenchPlan,
-        cluster: &'a TargetCluster,
         shared: &'a SharedState,
         recorder: StatsRecorder,
     ) -> Worker<'a> {
@@ -105,7 +102,6 @@ impl<'a> Worker<'a> {
         };
         Worker {
             plan,
-            cluster,
             shared,
             pool,
             generator: DataGenerator::new(plan, rand::random()),
@@ -362,9 +358,7 @@ impl<'a> Worker<'a> {
     /// Stops the run if the node has no room for this connection. Its requests would otherwise wait
     /// until the end, and count as latency.
     fn stop_at_connection_limit(&self, index: usize) {
-        if let Some(limit) = self.pool.connections[index].suspected_limit()
-            && self.cluster.observer.view().is_at_connection_limit(limit.node)
-        {
+        if let Some(limit) = self.pool.connection_limit(index) {
             self.shared.connection_limit.get_or_init(|| limit);
             self.shared.should_stop.store(true, Ordering::Relaxed);
         }
