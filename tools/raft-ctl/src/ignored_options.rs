@@ -6,11 +6,13 @@
 
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
+use std::path::Path;
+
 use raft_ctl_args::{
     BackupCommand, BenchArgs, CheckCommand, Cli, Command, EventsArgs, ExplainArgs, ExportFormat,
     GlobalArgs, LockOptions, LogCommand, MembersCommand, MetaCommand, OutputFormat, RecoverCommand,
     RepairCommand, ReportArgs, RoleCommand, SessionCommand, SnapshotCommand, TlsCommand,
-    UserCommand, Workload,
+    UserCommand, Workload, as_node_name,
 };
 use raft_ops::config;
 
@@ -61,6 +63,8 @@ const OFFLINE: CommandTraits = CommandTraits {
     has_dry_run: false,
     fixed_format: None,
 };
+/// Reads the data directory that it is given.
+const IN_DIRECTORY: CommandTraits = CommandTraits { node: Some("DIR selects the node"), ..OFFLINE };
 const ONLINE: CommandTraits =
     CommandTraits { reads_config: true, connects: true, endpoints: USED, node: USED, ..OFFLINE };
 const READ: CommandTraits = CommandTraits { chooses_consistency: true, ..ONLINE };
@@ -164,7 +168,7 @@ fn command_traits(command: &Command, global: &GlobalArgs) -> CommandTraits {
         Command::Snapshot(SnapshotCommand::Show(_) | SnapshotCommand::Verify(_)) => OFFLINE,
         Command::Backup(command) => backup_traits(command),
         Command::Log(command) => log_traits(command),
-        Command::Meta(MetaCommand::Show(args)) => file_traits(args.dir.is_some()),
+        Command::Meta(MetaCommand::Show(args)) => file_traits(args.dir.as_deref()),
         Command::Repair(RepairCommand::Plan { .. }) => ONLINE,
         Command::Repair(RepairCommand::Apply { .. }) => CHANGE,
         Command::Recover(command) => recover_traits(command),
@@ -210,40 +214,40 @@ fn backup_traits(command: &BackupCommand) -> CommandTraits {
 
 fn log_traits(command: &LogCommand) -> CommandTraits {
     match command {
-        LogCommand::Ls(args) | LogCommand::Verify(args) => file_traits(args.dir.is_some()),
-        LogCommand::Dump(args) => directory_traits(args.source.dir.is_some()),
-        LogCommand::Stat(args) => directory_traits(args.source.dir.is_some()),
-        LogCommand::Show(args) => {
-            directory_traits(matches!(args.dir_and_index(), Some((Some(_), _))))
-        }
+        LogCommand::Ls(args) | LogCommand::Verify(args) => file_traits(args.dir.as_deref()),
+        LogCommand::Dump(args) => source_traits(args.source.dir.as_deref()),
+        LogCommand::Stat(args) => source_traits(args.source.dir.as_deref()),
+        LogCommand::Show(args) => source_traits(args.dir_and_index().and_then(|(dir, _)| dir)),
         LogCommand::Diff(args) => match &args.other {
-            Some(other) if other.exists() && args.log.exists() => directory_traits(true),
+            Some(other) if other.exists() && args.log.exists() => IN_DIRECTORY,
             Some(_) => CommandTraits { node: Some("the arguments select the nodes"), ..ONLINE },
             None => ONLINE,
         },
         LogCommand::Tail(args) if args.source.dir.is_some() => {
-            let node = Some("DIR selects the node; for the number of entries, use --lines, not -n");
-            CommandTraits { node, ..OFFLINE }
+            let node = Some(
+                "the argument selects the node; for the number of entries, use --lines, not -n",
+            );
+            CommandTraits { node, ..source_traits(args.source.dir.as_deref()) }
         }
-        LogCommand::Tail(_) => directory_traits(false),
+        LogCommand::Tail(_) => ONLINE,
         LogCommand::Wire(_) => OFFLINE,
     }
 }
 
-/// A command that reads the given data directory, or else the data of `--node`. Even to read that
-/// node's files, it may ask the node whether they are its own.
-fn directory_traits(has_directory: bool) -> CommandTraits {
-    if has_directory {
-        CommandTraits { node: Some("DIR selects the node"), ..OFFLINE }
-    } else {
-        ONLINE
+/// A command that reads the given directory or node, or else `--node`. Even to read a node's files,
+/// it may ask the node whether they are its own.
+fn source_traits(argument: Option<&Path>) -> CommandTraits {
+    match argument.map(as_node_name) {
+        Some(Some(_)) => CommandTraits { node: Some("the argument selects the node"), ..ONLINE },
+        Some(None) => IN_DIRECTORY,
+        None => ONLINE,
     }
 }
 
-/// Like [`directory_traits`], for a command that can't use the network instead of the files.
-fn file_traits(has_directory: bool) -> CommandTraits {
+/// Like [`source_traits`], for a command that can't use the network instead of the files.
+fn file_traits(argument: Option<&Path>) -> CommandTraits {
     let endpoints = Some("it reads the files on this host");
-    CommandTraits { endpoints, ..directory_traits(has_directory) }
+    CommandTraits { endpoints, ..source_traits(argument) }
 }
 
 fn recover_traits(command: &RecoverCommand) -> CommandTraits {
@@ -252,7 +256,7 @@ fn recover_traits(command: &RecoverCommand) -> CommandTraits {
         RecoverCommand::Plan(args) => args.save.is_some(),
         RecoverCommand::Apply(_) => true,
     };
-    CommandTraits { has_dry_run, ..directory_traits(true) }
+    CommandTraits { has_dry_run, ..IN_DIRECTORY }
 }
 
 fn bench_traits(args: &BenchArgs) -> CommandTraits {
@@ -316,7 +320,10 @@ mod tests {
     #[test]
     fn ignored_options_depend_on_the_command_and_its_arguments() {
         for (line, expected) in [
-            ("-n 2 -c f log tail dir", "--config --node"),
+            ("-n 2 -c f log tail data/1", "--config --node"),
+            ("-n 2 -c f -e a:1 log tail 3", "--node"),
+            ("-e a:1 log show 3 5", ""),
+            ("-c f log ls 3", ""),
             ("-n 2 -c f log tail -t 1s", ""),
             ("log show -n 2 5", ""),
             ("-e a:1 -n 2 log dump", ""),

@@ -3,6 +3,7 @@
 use raft_state::kv::{Action, Operation, TransactionBuilder};
 use raft_test_cluster::harness::{Cluster, ClusterSpec, assert_contains, run};
 
+use super::log_reading::{parse_indexes, put};
 use crate::gate::{Gate, redis_query};
 
 fn transact(cluster: &Cluster, actions: &[Action<'_>]) {
@@ -41,6 +42,23 @@ fn type_and_key_must_match_the_same_write() {
     }
     assert!(!cluster.ctl("-n 1 log stat --type del").contains("later"));
     assert_contains(&cluster.ctl("-n 1 log dump --key single"), &["del \"single\""]);
+}
+
+#[test]
+fn limit_counts_matching_entries_and_says_where_to_continue() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let indexes = ["a 1", "b 2", "a 3", "a 4"].map(|pair| put(&cluster, pair));
+    cluster.write_remote_config();
+    for dump in ["log dump 1 --key a --json", "-c remote.ini log dump 1 --key a --json"] {
+        let output = cluster.try_ctl(&format!("{dump} --limit 2"));
+        assert_contains(&output.stderr, &[&format!("continue with --from {}", indexes[2] + 1)]);
+        assert_eq!(parse_indexes(&output.expect_code(0)), [indexes[0], indexes[2]]);
+
+        let output = cluster.try_ctl(&format!("{dump} --limit 2 --from {}", indexes[2] + 1));
+        assert!(!output.stderr.contains("--limit"), "{output:?}");
+        assert_eq!(parse_indexes(&output.expect_code(0)), [indexes[3]]);
+        cluster.try_ctl(&format!("{dump} --limit 0")).expect_code(2);
+    }
 }
 
 #[test]

@@ -23,7 +23,7 @@ pub(super) fn parse_json_lines(lines: &str) -> Vec<Value> {
     lines.lines().map(|line| serde_json::from_str(line).expect("each line is JSON")).collect()
 }
 
-fn parse_indexes(lines: &str) -> Vec<u64> {
+pub(super) fn parse_indexes(lines: &str) -> Vec<u64> {
     parse_json_lines(lines).iter().filter_map(|object| object["index"].as_u64()).collect()
 }
 
@@ -123,6 +123,7 @@ fn log_commands_report_corruption_and_continue_reading() {
     let earlier_entry = cluster.try_ctl(&format!("-n 1 log show {}", write_indexes[0]));
     assert_contains(&earlier_entry.stderr, &["warning: ", "is damaged"]);
     assert_contains(&earlier_entry.expect_code(0), &["value-0-"]);
+    assert_eq!(parse_indexes(&cluster.ctl("log dump 1 --limit 2 --json")), [1, 2]);
 }
 
 #[test]

@@ -101,6 +101,51 @@ fn endpoints_replace_the_directory_only_if_they_lead_to_another_node() {
 }
 
 #[test]
+fn argument_selects_a_node_and_one_endpoint_finds_the_others() {
+    let mut cluster = Cluster::start_and_elect(&ClusterSpec::STABLE_LEADER);
+    make_leader(&cluster, 1);
+    let index = put(&cluster, "key v");
+    cluster.wait_for_convergence();
+    let show = format!("log show 2 {index}");
+    for line in
+        ["log dump 2", "log tail B", "log stat 2", &show, "log ls 2", "log verify 2", "meta show 2"]
+    {
+        let output = cluster.try_ctl(line);
+        assert_contains(&output.stderr, &["the directory of node 2"]);
+        output.expect_code(0);
+    }
+
+    // This directory has no raft.ini.
+    let workstation = cluster.directory().join("empty");
+    fs::create_dir(&workstation).unwrap();
+    let endpoint = address(&cluster, 1);
+    let through_node_1 = |cluster: &Cluster, line: &str| {
+        let mut command = cluster.ctl_command(&format!("-e {endpoint} {line}"));
+        run(command.env_remove("RAFT_CONFIG").current_dir(&workstation))
+    };
+    cluster.write_remote_config();
+    let by_address = format!("log tail {}", address(&cluster, 2));
+    let lines = ["log dump 2", "log stat 2", &show, "-n B log tail", "log diff 2 3", &by_address];
+    for line in lines.into_iter().chain(["-c ../remote.ini log tail 2"]) {
+        let output = through_node_1(&cluster, line);
+        assert_contains(&output.stderr, &["reading node 2 at "]);
+        assert!(!output.stderr.contains("ignore"), "{line}: {output:?}");
+        output.expect_code(0);
+    }
+    let output = through_node_1(&cluster, "log dump 7");
+    assert_contains(&output.stderr, &["leads to no node 7", "node 1, node 2, node 3"]);
+    output.expect_code(6);
+    cluster.node(3).kill();
+    let output = through_node_1(&cluster, "log dump 3");
+    assert_contains(&output.stderr, &[&address(&cluster, 3)]);
+    output.expect_code(3);
+
+    // An existing path takes precedence.
+    copy_directory(&cluster.data_directory(3), &workstation.join("2"));
+    assert_contains(&through_node_1(&cluster, "log dump 2").expect_code(0), &["# node 3 "]);
+}
+
+#[test]
 fn directory_without_a_recorded_address_is_read_with_a_warning() {
     let mut cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     put(&cluster, "key v");

@@ -19,7 +19,7 @@ pub const EXAMPLES: &[&str] = &[
     "status --watch 2s",
     "log tail -n 3 --follow",
     "log tail datasets/raft/3 --lines 20",
-    "log dump -n 3 --key greeting",
+    "log dump 3 --key greeting --limit 20",
     "log verify datasets/raft/3",
     "log ls datasets/raft/3",
     "log show datasets/raft/3 5",

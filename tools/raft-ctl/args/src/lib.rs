@@ -61,6 +61,7 @@ pub use lock::{ElectArgs, LockArgs, LockOptions};
 pub use members::{MembersCommand, MembershipChangeOptions};
 pub use offline::{
     DataDirArgs, DiffArgs, DumpArgs, LogCommand, LogShowArgs, MetaCommand, StatArgs, TailArgs,
+    as_node_name,
 };
 pub use parse::duration_with_unit;
 pub use permissions::{RoleCommand, RoleSetArgs, UserCommand};

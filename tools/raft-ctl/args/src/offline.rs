@@ -41,16 +41,23 @@ pub enum LogCommand {
 
 const LOG_HELP: &str = "\
 DIR is the data directory of one node, such as datasets/raft/3, a copy of its log directory, or \
-one of its .seg files. Without DIR, --node or --endpoints selects a node. If this host doesn't have \
-that node's directory, the log is read over the network, which needs the backup privilege; ls, \
-verify and --offsets need the files. Entries that aren't known to be committed are marked \
+one of its .seg files. NODE is a node's id, label or HOST:PORT; one of --endpoints is enough to \
+find a node by its id. Without either, --node or --endpoints selects a node. If this host doesn't \
+have that node's directory, the log is read over the network, which needs the backup privilege; \
+ls, verify and --offsets need the files. Entries that aren't known to be committed are marked \
 UNCOMMITTED?. Entries that a running node writes after the command has started are omitted. In \
 files, each command continues past corruption, reports it, and exits with 7.";
+
+/// Returns a `DIR|NODE` argument if it may name a node. An existing path takes precedence.
+pub fn as_node_name(argument: &Path) -> Option<&str> {
+    argument.to_str().filter(|name| !name.contains('/') && !argument.exists())
+}
 
 /// `log ls`, `log verify`
 #[derive(Args, Debug)]
 pub struct DataDirArgs {
-    /// Data directory of the node, or a segment [default: the log of --node]
+    /// A data directory, a segment or a node [default: --node]
+    #[arg(value_name = "DIR|NODE")]
     pub dir: Option<PathBuf>,
 }
 
@@ -71,6 +78,9 @@ pub struct DumpArgs {
     pub source: DataDirArgs,
     #[command(flatten)]
     pub range: EntryRangeArgs,
+    /// Print at most this many entries
+    #[arg(long, value_name = "N", value_parser = parse::count)]
+    pub limit: Option<u64>,
     #[command(flatten)]
     pub listing: ListingArgs,
     /// Also print the size, CRC, segment and offset of each entry
@@ -93,9 +103,10 @@ pub struct StatArgs {
 
 /// `log show`
 #[derive(Args, Debug)]
-#[command(override_usage = "raft-ctl log show [OPTIONS] [DIR] <INDEX>")]
+#[command(override_usage = "raft-ctl log show [OPTIONS] [DIR|NODE] <INDEX>")]
 pub struct LogShowArgs {
-    /// Data directory of the node, or a segment [default: the log of --node]
+    /// A data directory, a segment or a node [default: --node]
+    #[arg(value_name = "DIR|NODE")]
     dir: Option<PathBuf>,
     /// Index of the entry
     #[arg(value_parser = parse::index)]
@@ -155,6 +166,7 @@ pub enum MetaCommand {
 /// `meta show`
 #[derive(Args, Debug)]
 pub struct MetaShowArgs {
-    /// Data directory of the node [default: the directory of --node]
+    /// A data directory, or a node on this host [default: --node]
+    #[arg(value_name = "DIR|NODE")]
     pub dir: Option<PathBuf>,
 }

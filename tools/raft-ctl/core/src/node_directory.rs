@@ -8,14 +8,17 @@ use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use raft_ctl_args::{GlobalArgs, OutputFormat};
+use raft_client::Endpoint;
+use raft_ctl_args::{GlobalArgs, OutputFormat, as_node_name};
 use raft_model::{Batch, BootstrapEntry, Configuration};
 use raft_ops::config::{Config, LoadedConfig, NodeConfig, StorageClass};
 use raft_storage::{DirectoryIdentity, Inspector, RealDisk, StorageError};
 use raft_wire::StatusReply;
 
 use crate::codes::ErrorCode;
+use crate::commands::cluster_status::{ClusterStatus, QueriedNode};
 use crate::context::{Context, find_node, load_config};
+use crate::diagnose;
 use crate::error::CliError;
 use crate::output;
 
@@ -56,13 +59,66 @@ struct RecordedCluster {
     configuration: Option<Configuration>,
 }
 
-/// Returns `path` if given, or else the data directory of `--node`. This is for commands that need
-/// the files.
+/// Resolves a `DIR|NODE` argument. Returns either its path, or options that select its node.
+pub(crate) fn resolve_argument<'a>(
+    argument: Option<&'a Path>,
+    global: &GlobalArgs,
+) -> Result<(Option<&'a Path>, GlobalArgs), CliError> {
+    let Some(name) = argument.and_then(as_node_name) else { return Ok((argument, global.clone())) };
+    if Endpoint::parse(name).is_ok() {
+        return Ok((None, select_address(name.to_owned(), global)));
+    }
+    let is_id = name.parse::<u16>().is_ok();
+    let is_configured = load_config(global).ok().map(|loaded| loaded.config.node(name).is_some());
+    // The endpoints may know an id that the configuration lacks.
+    if is_configured.unwrap_or(is_id) || (is_id && !global.endpoints.is_empty()) {
+        return Ok((None, GlobalArgs { node: Some(name.to_owned()), ..global.clone() }));
+    }
+    if is_id {
+        let message = format!("{name} is neither a directory nor a node of the configuration");
+        return Err(CliError::usage(message));
+    }
+    Ok((argument, global.clone()))
+}
+
+/// Returns options that select whichever node has this address.
+pub(crate) fn select_address(address: String, global: &GlobalArgs) -> GlobalArgs {
+    GlobalArgs { endpoints: vec![address], node: None, ..global.clone() }
+}
+
+/// Finds the node with this id or label among `--endpoints`, or else among the members that they
+/// report. That member may be down.
+pub(crate) fn locate_node(name: &str, global: &GlobalArgs) -> Result<QueriedNode, CliError> {
+    let mut context = Context::new(GlobalArgs { node: None, ..global.clone() })?;
+    let is_wanted = |node: &QueriedNode| {
+        node.raw_id().is_some_and(|id| name.parse() == Ok(id)) || node.label() == Some(name)
+    };
+    // The endpoints come first, so that another member that hangs causes no delay.
+    context.fixed_endpoints = true;
+    let mut cluster = ClusterStatus::query(&context);
+    if let [QueriedNode { response: Err(error), .. }] = &cluster.nodes[..] {
+        return Err(diagnose::to_cli_error(error, &context));
+    }
+    cluster.require_reachable()?;
+    if !cluster.nodes.iter().any(|node| is_wanted(node) && node.response.is_ok()) {
+        cluster = ClusterStatus::query_all(&context);
+    }
+    let names: Vec<String> = cluster.nodes.iter().map(QueriedNode::name).collect();
+    let wanted = cluster.nodes.into_iter().filter(is_wanted);
+    wanted.min_by_key(|node| node.response.is_err()).ok_or_else(|| {
+        CliError::new(ErrorCode::WrongCluster, format!("--endpoints leads to no node {name}"))
+            .hint(format!("it leads to {}", names.join(", ")))
+    })
+}
+
+/// Returns the directory that a `DIR|NODE` argument names, or else that of `--node`. This is for
+/// commands that need the files.
 pub(crate) fn data_directory(
-    path: Option<&Path>,
+    argument: Option<&Path>,
     global: &GlobalArgs,
 ) -> Result<PathBuf, CliError> {
-    match (path, &global.node) {
+    let (path, global) = &resolve_argument(argument, global)?;
+    match (*path, &global.node) {
         (Some(path), _) => {
             if !path.exists() && load_config(global).is_ok_and(|it| is_in_memory(&it.config)) {
                 return Err(in_memory_error().detail(format!("{} doesn't exist", path.display())));
@@ -105,17 +161,17 @@ impl NodeDirectory {
         if global.endpoints.is_empty() || global.endpoints.contains(&self.node_address()) {
             return EndpointMatch::SameNode;
         }
-        let found = global.endpoints.iter().find_map(|address| {
-            let endpoints = vec![address.clone()];
-            let status = query_status(GlobalArgs { endpoints, node: None, ..global.clone() })?;
-            (status.node.id == self.node.id).then_some((address, status.node.incarnation))
-        });
-        let Some((address, incarnation)) = found else { return EndpointMatch::NoAnswer };
+        let timeout = global.timeout.map(|timeout| timeout.min(STATUS_TIMEOUT));
+        let found =
+            locate_node(&self.node.id.to_string(), &GlobalArgs { timeout, ..global.clone() });
+        let Ok(QueriedNode { endpoint, response: Ok(status), .. }) = found else {
+            return EndpointMatch::NoAnswer;
+        };
         let identity = Inspector::open(RealDisk, &self.path).ok().and_then(|it| read_identity(&it));
-        if identity.is_some_and(|identity| identity.incarnation == incarnation) {
+        if identity.is_some_and(|identity| identity.incarnation == status.node.incarnation) {
             EndpointMatch::SameNode
         } else {
-            EndpointMatch::OtherNode(address.clone())
+            EndpointMatch::OtherNode(endpoint.address.to_string())
         }
     }
 

@@ -71,11 +71,8 @@ pub(super) fn run(
     out: &mut Output,
 ) -> Result<Exit, CliError> {
     let mut sources = [
-        LogSource::open_path_or_node(&args.log, global)?,
-        match &args.other {
-            Some(other) => LogSource::open_path_or_node(other, global)?,
-            None => LogSource::open(None, global)?,
-        },
+        LogSource::open(Some(&args.log), global)?,
+        LogSource::open(args.other.as_deref(), global)?,
     ];
     let log_ranges = sources.each_ref().map(|source| source.range());
     let common_range = log_ranges[0]
@@ -191,7 +188,7 @@ fn bootstrap_entry_hash(source: &LogSource) -> Result<Option<u128>, CliError> {
     let mut headers = snapshots.into_iter().flatten().filter_map(|snapshot| snapshot.metadata.ok());
     let mut bootstrap = headers.next().map(|(_, header)| header.founding);
     let first = BootstrapEntry::ID.index;
-    source.read(first..=first, &mut |item| {
+    source.read::<CliError>(first..=first, &mut |item| {
         if let SourceItem::Entry(stored) = item {
             let batch = Batch::parse(stored.entry.bytes().to_vec().into());
             bootstrap = batch.and_then(BootstrapEntry::new).ok();

@@ -123,27 +123,32 @@ impl LogFiles {
         self.view.range().map_or(self.view.base().index, |(_, last)| last)
     }
 
-    pub(super) fn read(
+    pub(super) fn read<E: From<CliError>>(
         &self,
         range: RangeInclusive<Index>,
-        visit: &mut dyn FnMut(SourceItem<'_>) -> Result<(), CliError>,
-    ) -> Result<(), CliError> {
+        visit: &mut dyn FnMut(SourceItem<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
         let mut result = Ok(());
-        self.view.read(range, &mut |item| {
-            result = match item {
-                LogItem::Entry(located) => {
-                    let entry = located.entry;
-                    let date = EntryDate::new(entry.header(), self.view.unix_nanos(entry.header()));
-                    let is_committed = entry.id().index <= self.commit.index;
-                    let location = Some(located);
-                    visit(SourceItem::Entry(NodeEntry { entry, date, is_committed, location }))
-                }
-                LogItem::Corrupt { first, last } => visit(SourceItem::Corrupt { first, last }),
-                LogItem::Compacted { first, last } => visit(SourceItem::Compacted { first, last }),
-                _ => Ok(()),
-            };
-            if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-        })?;
+        self.view
+            .read(range, &mut |item| {
+                result = match item {
+                    LogItem::Entry(located) => {
+                        let entry = located.entry;
+                        let date =
+                            EntryDate::new(entry.header(), self.view.unix_nanos(entry.header()));
+                        let is_committed = entry.id().index <= self.commit.index;
+                        let location = Some(located);
+                        visit(SourceItem::Entry(NodeEntry { entry, date, is_committed, location }))
+                    }
+                    LogItem::Corrupt { first, last } => visit(SourceItem::Corrupt { first, last }),
+                    LogItem::Compacted { first, last } => {
+                        visit(SourceItem::Compacted { first, last })
+                    }
+                    _ => Ok(()),
+                };
+                if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            })
+            .map_err(CliError::from)?;
         result
     }
 

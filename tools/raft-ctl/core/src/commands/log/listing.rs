@@ -27,6 +27,20 @@ pub(super) struct EntryLister {
     /// The next entry to read. It may start before `first_requested`, because the selector needs
     /// earlier entries to determine outcomes.
     next_index: Index,
+    /// How many more entries may be printed.
+    remaining_count: u64,
+}
+
+/// Why a listing ends before its last index.
+enum ListingEnd {
+    LimitReached,
+    Failed(CliError),
+}
+
+impl From<CliError> for ListingEnd {
+    fn from(error: CliError) -> ListingEnd {
+        ListingEnd::Failed(error)
+    }
 }
 
 impl EntryLister {
@@ -52,7 +66,18 @@ impl EntryLister {
             selector,
             printer: EntryPrinter::new(layout, filter.clone()),
             first_requested,
+            remaining_count: u64::MAX,
         })
+    }
+
+    /// Ends the listing after `limit` entries, which must not be zero.
+    pub(super) fn with_limit(self, limit: Option<u64>) -> EntryLister {
+        EntryLister { remaining_count: limit.unwrap_or(u64::MAX), ..self }
+    }
+
+    /// Returns the last listed index if the limit is reached.
+    pub(super) fn limit_index(&self) -> Option<Index> {
+        (self.remaining_count == 0).then(|| self.next_index.previous())
     }
 
     /// Continues the listing up to and including index `last`. After an error, another call resumes
@@ -64,21 +89,31 @@ impl EntryLister {
         out: &mut Output,
     ) -> Result<(), CliError> {
         self.printer.print_late_commits(source.commit_index().map_or(Index::ZERO, Index), out)?;
-        let result = source.read(self.next_index..=last, |item| match item {
+        let result = source.try_read(self.next_index..=last, |item| {
+            self.print_item(item, out)?;
+            if self.remaining_count == 0 { Err(ListingEnd::LimitReached) } else { Ok(()) }
+        });
+        self.printer.finish(out)?;
+        match result {
+            Ok(()) | Err(ListingEnd::LimitReached) => Ok(()),
+            Err(ListingEnd::Failed(error)) => Err(error),
+        }
+    }
+
+    fn print_item(&mut self, item: SourceItem<'_>, out: &mut Output) -> Result<(), CliError> {
+        match item {
             SourceItem::Entry(stored) => {
                 self.next_index = stored.entry.id().index.next();
-                match self.selector.select(stored.entry, stored.date, stored.is_committed)? {
-                    Some(selected) => self.printer.print(&selected, Some(stored), out),
-                    None => Ok(()),
-                }
+                let selected = self.selector.select(stored.entry, stored.date, stored.is_committed);
+                let Some(selected) = selected? else { return Ok(()) };
+                self.remaining_count -= 1;
+                self.printer.print(&selected, Some(stored), out)
             }
             SourceItem::Corrupt { first, last } => self.print_gap((first, last), "damaged", out),
             SourceItem::Compacted { first, last } => {
                 self.print_gap((first, last), COMPACTED_MESSAGE, out)
             }
-        });
-        self.printer.finish(out)?;
-        result
+        }
     }
 
     pub(super) fn print_warnings(&self) {

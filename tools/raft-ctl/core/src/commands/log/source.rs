@@ -4,7 +4,6 @@
 use std::ops::RangeInclusive;
 use std::path::Path;
 
-use raft_client::Endpoint;
 use raft_ctl_args::{GlobalArgs, RestorePoint, warn_if_out_of_range};
 use raft_model::{Index, LogId};
 use serde::Serialize;
@@ -16,7 +15,10 @@ use crate::commands::entries::{EntryFilter, NodeEntry};
 use crate::context::{Context, load_config};
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::node_directory::{DirectoryProblem, EndpointMatch, NodeDirectory, announce};
+use crate::node_directory::{
+    DirectoryProblem, EndpointMatch, NodeDirectory, announce, locate_node, resolve_argument,
+    select_address,
+};
 use crate::output::{self, Output};
 
 pub(super) enum LogSource {
@@ -53,41 +55,18 @@ impl Discontinuity {
 }
 
 impl LogSource {
-    /// Opens `path`, or else the log of the node that the global options select.
-    pub(super) fn open(path: Option<&Path>, global: &GlobalArgs) -> Result<LogSource, CliError> {
-        match (path, &global.node) {
-            (Some(_), _) => Ok(LogFiles::open(path, global)?.into()),
+    /// Opens a `DIR|NODE` argument, or else the log of the node that the global options select.
+    pub(super) fn open(
+        argument: Option<&Path>,
+        global: &GlobalArgs,
+    ) -> Result<LogSource, CliError> {
+        let (path, global) = &resolve_argument(argument, global)?;
+        match (*path, &global.node) {
+            (Some(path), _) => Ok(LogFiles::open(Some(path), global)?.into()),
             (None, Some(name)) => LogSource::open_node(name, global),
             (None, None) if global.endpoints.len() == 1 => LogSource::connect(global),
             (None, None) => Err(CliError::usage("each node has its own log, and none is selected")
                 .hint("select one with -n 3 or -e HOST:PORT, or give a data directory as DIR")),
-        }
-    }
-
-    /// Opens an argument that is a path if it exists, and may otherwise be a node's id, label or
-    /// address.
-    pub(super) fn open_path_or_node(
-        argument: &Path,
-        global: &GlobalArgs,
-    ) -> Result<LogSource, CliError> {
-        let is_id = |name: &str| name.parse::<u16>().is_ok();
-        // Without a configuration, only the node at an endpoint can confirm its id.
-        let is_node = |name: &str| match load_config(global) {
-            Ok(loaded) => loaded.config.node(name).is_some(),
-            Err(_) => is_id(name),
-        };
-        match argument.to_str().filter(|_| !argument.exists()) {
-            Some(address) if Endpoint::parse(address).is_ok() => {
-                let endpoints = vec![address.to_owned()];
-                LogSource::connect(&GlobalArgs { endpoints, node: None, ..global.clone() })
-            }
-            Some(name) if is_node(name) => {
-                LogSource::open(None, &GlobalArgs { node: Some(name.to_owned()), ..global.clone() })
-            }
-            Some(name) if is_id(name) => Err(CliError::usage(format!(
-                "{name} is neither a directory nor a node of the configuration"
-            ))),
-            _ => LogSource::open(Some(argument), global),
         }
     }
 
@@ -99,7 +78,7 @@ impl LogSource {
         };
         let at_endpoints = directory.search_endpoints(global);
         if let EndpointMatch::OtherNode(address) = at_endpoints {
-            return LogSource::connect(&GlobalArgs { endpoints: vec![address], ..global.clone() });
+            return LogSource::connect(&select_address(address, global));
         }
         let Err(problem) = directory.verify(global) else {
             if let EndpointMatch::NoAnswer = at_endpoints {
@@ -117,7 +96,13 @@ impl LogSource {
     }
 
     fn connect(global: &GlobalArgs) -> Result<LogSource, CliError> {
-        Ok(LogSource::Remote(Box::new(RemoteLog::open(Context::new(global.clone())?)?)))
+        let global = match &global.node {
+            Some(name) if !global.endpoints.is_empty() => {
+                select_address(locate_node(name, global)?.endpoint.address.to_string(), global)
+            }
+            _ => global.clone(),
+        };
+        Ok(LogSource::Remote(Box::new(RemoteLog::open(Context::new(global)?)?)))
     }
 
     pub(super) fn files(&self) -> Option<&LogFiles> {
@@ -187,8 +172,17 @@ impl LogSource {
     pub(super) fn read(
         &mut self,
         range: RangeInclusive<Index>,
-        mut visit: impl FnMut(SourceItem<'_>) -> Result<(), CliError>,
+        visit: impl FnMut(SourceItem<'_>) -> Result<(), CliError>,
     ) -> Result<(), CliError> {
+        self.try_read(range, visit)
+    }
+
+    /// Like `read`, for a visitor that has its own reasons to stop.
+    pub(super) fn try_read<E: From<CliError>>(
+        &mut self,
+        range: RangeInclusive<Index>,
+        mut visit: impl FnMut(SourceItem<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
         match self {
             LogSource::Files(files) => files.read(range, &mut visit),
             LogSource::Remote(log) => log.read(range, &mut visit),

@@ -200,11 +200,11 @@ impl RemoteLog {
         Ok(())
     }
 
-    pub(super) fn read(
+    pub(super) fn read<E: From<CliError>>(
         &mut self,
         range: RangeInclusive<Index>,
-        visit: &mut dyn FnMut(SourceItem<'_>) -> Result<(), CliError>,
-    ) -> Result<(), CliError> {
+        visit: &mut dyn FnMut(SourceItem<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
         let first = self.base.index.next().max(*range.start());
         let last = self.end.index.min(*range.end());
         if first > last {
@@ -243,12 +243,12 @@ impl RemoteLog {
         Ok(())
     }
 
-    fn visit_entries(
+    fn visit_entries<E>(
         &mut self,
         batch: &Batch,
         last: Index,
-        visit: &mut dyn FnMut(SourceItem<'_>) -> Result<(), CliError>,
-    ) -> Result<(), CliError> {
+        visit: &mut dyn FnMut(SourceItem<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
         for entry in batch.iter().take_while(|entry| entry.id().index <= last) {
             let is_committed = entry.id().index <= self.commit;
             let date = EntryDate::new(entry.header(), self.offsets.unix_nanos(entry.header()));
