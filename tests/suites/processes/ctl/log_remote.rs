@@ -407,6 +407,30 @@ fn slow_reader_does_not_hold_back_compaction() {
 }
 
 #[test]
+fn follower_of_the_log_says_when_it_is_behind() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    put(&cluster, "mark before");
+    cluster.write_remote_config();
+    let mut tails =
+        ["log tail 1 -f --json", "-c remote.ini log tail 1 -f --key mark"].map(|line| {
+            let mut tail = cluster.start_ctl(line);
+            tail.wait_for_output("before");
+            tail.freeze();
+            tail
+        });
+    put(&cluster, "other v");
+    let written_at = cluster.wait_for_status(1).log_time;
+    wait_until("2 s of log time", || {
+        cluster.wait_for_status(1).log_time.0 > written_at.0 + 2_000_000_000
+    });
+    put(&cluster, "mark after");
+    for tail in &mut tails {
+        tail.signal(rustix::process::Signal::CONT);
+        tail.wait_for_outputs(&["s behind the log, with at least ", "after", "has caught up"]);
+    }
+}
+
+#[test]
 fn reading_over_the_network_needs_the_backup_privilege() {
     let cluster = Cluster::start_and_elect(&ClusterSpec {
         extra_settings: "StorageClass = InMemoryStorage",

@@ -22,7 +22,7 @@ pub(super) fn run(
         EntryLister::new(&source, &filter, &args.listing, layout)?.with_limit(args.limit);
     print_header(&source, layout, out)?;
     let last_index = *filter.indexes.end();
-    let print_result = lister.print_up_to(&mut source, last_index, out);
+    let print_result = lister.print_up_to(&mut source, last_index, |_| {}, out);
     lister.print_warnings();
     let limit_index = lister.limit_index();
     if let Some(index) = limit_index.filter(|index| *index < last_index.min(source.last_index())) {

@@ -1,7 +1,7 @@
 //! Lists the entries of a node's log, for `log dump` and `log tail`.
 
 use raft_ctl_args::ListingArgs;
-use raft_model::{Index, LogId};
+use raft_model::{EntryHeader, Index, LogId};
 use raft_state::kv::Machine;
 
 use super::files::LogFiles;
@@ -81,15 +81,21 @@ impl EntryLister {
     }
 
     /// Continues the listing up to and including index `last`. After an error, another call resumes
-    /// it.
+    /// it. `on_entry` gets each entry from the first requested one on, even if it doesn't match.
     pub(super) fn print_up_to(
         &mut self,
         source: &mut LogSource,
         last: Index,
+        mut on_entry: impl FnMut(EntryHeader),
         out: &mut Output,
     ) -> Result<(), CliError> {
         self.printer.print_late_commits(source.commit_index().map_or(Index::ZERO, Index), out)?;
         let result = source.try_read(self.next_index..=last, |item| {
+            if let SourceItem::Entry(stored) = &item
+                && stored.entry.id().index >= self.first_requested
+            {
+                on_entry(stored.entry.header());
+            }
             self.print_item(item, out)?;
             if self.remaining_count == 0 { Err(ListingEnd::LimitReached) } else { Ok(()) }
         });

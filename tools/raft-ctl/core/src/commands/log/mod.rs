@@ -4,6 +4,7 @@ mod commit;
 mod diff;
 mod dump;
 mod files;
+mod lag;
 mod listing;
 mod ls;
 mod remote;

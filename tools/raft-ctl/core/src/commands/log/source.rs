@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 
 use raft_ctl_args::{GlobalArgs, RestorePoint, warn_if_out_of_range};
-use raft_model::{Index, LogId};
+use raft_model::{Index, LogId, LogTime};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
@@ -141,6 +141,22 @@ impl LogSource {
             LogSource::Files(files) => files.last_index(),
             LogSource::Remote(log) => log.end.index,
         }
+    }
+
+    /// Returns the log time at which the log ends, or zero if that is unknown.
+    pub(super) fn end_time(&self) -> Result<LogTime, CliError> {
+        let files = match self {
+            LogSource::Files(files) => files,
+            LogSource::Remote(log) => return Ok(log.status.log_time),
+        };
+        let (last, mut time) = (files.last_index(), LogTime(0));
+        files.read::<CliError>(last..=last, &mut |item| {
+            if let SourceItem::Entry(stored) = item {
+                time = stored.entry.time();
+            }
+            Ok(())
+        })?;
+        Ok(time)
     }
 
     pub(super) fn range(&self) -> Option<(Index, Index)> {

@@ -4,8 +4,9 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use raft_ctl_args::{GlobalArgs, TailArgs};
-use raft_model::Index;
+use raft_model::{EntryHeader, Index};
 
+use super::lag::LagReporter;
 use super::listing::{COMPACTED_MESSAGE, EntryLister, build_selector, column_layout, print_header};
 use super::source::{Discontinuity, LogSource, SourceItem};
 use crate::codes::ErrorCode;
@@ -38,11 +39,17 @@ pub(super) fn run(
     }
     let layout = column_layout(&source, &args.listing, args.offsets, out)?;
     let mut filter = EntryFilter::new(&args.listing.filter, None, None);
-    filter.indexes = tail_start_index(&mut source, &filter, args)?..=MAX_INDEX;
+    let mut lag = LagReporter::new(source.last_index());
+    let mut on_entry = |entry| {
+        if args.follow {
+            lag.observe(entry);
+        }
+    };
+    filter.indexes = tail_start_index(&mut source, &filter, args, &mut on_entry)?..=MAX_INDEX;
     let mut lister = EntryLister::new(&source, &filter, &args.listing, layout)?;
     print_header(&source, layout, out)?;
     let mut outage = OutageReporter { is_following: args.follow, is_reported: false };
-    outage.tolerate(lister.print_up_to(&mut source, MAX_INDEX, out))?;
+    outage.tolerate(lister.print_up_to(&mut source, MAX_INDEX, on_entry, out))?;
     lister.print_warnings();
     source.check_integrity()?;
     if !args.follow {
@@ -52,6 +59,7 @@ pub(super) fn run(
     loop {
         out.sleep(POLL_INTERVAL)?;
         let Some(discontinuity) = outage.tolerate(source.advance())? else { continue };
+        lag.start_round(source.last_index(), source.end_time()?);
         if let Some(discontinuity) = discontinuity {
             print_discontinuity(&discontinuity, &source, &mut lister, out)?;
             // A replay can neither rewind nor skip entries, so start over.
@@ -59,7 +67,10 @@ pub(super) fn run(
             filter.indexes = discontinuity.first_new..=MAX_INDEX;
             lister = EntryLister::new(&source, &filter, &args.listing, layout)?;
         }
-        outage.tolerate(lister.print_up_to(&mut source, MAX_INDEX, out))?;
+        let result = lister.print_up_to(&mut source, MAX_INDEX, |entry| lag.observe(entry), out);
+        if outage.tolerate(result)?.is_some() {
+            lag.finish_round();
+        }
         source.check_integrity()?;
     }
 }
@@ -115,6 +126,7 @@ fn tail_start_index(
     source: &mut LogSource,
     filter: &EntryFilter,
     args: &TailArgs,
+    mut on_entry: impl FnMut(EntryHeader),
 ) -> Result<Index, CliError> {
     if filter.filters_only_by_index() || args.lines == 0 {
         return Ok(Index(source.last_index().0.saturating_sub(args.lines)).next());
@@ -123,6 +135,9 @@ fn tail_start_index(
     let mut recent_matches = VecDeque::new();
     let mut first_compacted = None;
     source.read(Index::ZERO..=MAX_INDEX, |item| {
+        if let SourceItem::Entry(stored) = &item {
+            on_entry(stored.entry.header());
+        }
         if let SourceItem::Compacted { first, .. } = item {
             first_compacted.get_or_insert(first);
         } else if let SourceItem::Entry(stored) = item

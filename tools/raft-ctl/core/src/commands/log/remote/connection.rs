@@ -40,6 +40,7 @@ struct Pacer {
     /// nothing.
     round_trip: Option<Duration>,
     next_page_at: Option<Instant>,
+    is_stopped: bool,
 }
 
 impl Pacer {
@@ -57,7 +58,8 @@ impl Pacer {
     }
 
     fn remaining_pause(&self, now: Instant) -> Duration {
-        self.next_page_at.map_or(Duration::ZERO, |time| time.saturating_duration_since(now))
+        let next_page_at = self.next_page_at.filter(|_| !self.is_stopped);
+        next_page_at.map_or(Duration::ZERO, |time| time.saturating_duration_since(now))
     }
 }
 
@@ -67,6 +69,12 @@ impl NodeConnection {
         let client = context.direct_client(&context.endpoints[0], context.timeout());
         let (base, last) = (LogId::ORIGIN, LogId::ORIGIN);
         NodeConnection { context, client, base, last, pacer: Pacer::default() }
+    }
+
+    /// Ends the pauses, for a reader of new entries. The writes limit its rate, so a pause would save
+    /// the node no work, and only make the reader fall behind.
+    pub(super) const fn stop_pacing(&mut self) {
+        self.pacer.is_stopped = true;
     }
 
     pub(super) fn name(&self) -> String {
@@ -200,5 +208,7 @@ mod tests {
         assert_eq!(pause_after(page(8, b"entries"), 35, 500), ms(95));
         assert_eq!(pause_after(page(8, b"entries"), 40, 1300), ms(0));
         assert_eq!(pause_after(page(9, b"entries"), 4000, 6000), MAX_PAUSE);
+        pacer.is_stopped = true;
+        assert_eq!(pacer.remaining_pause(start + ms(6000)), ms(0));
     }
 }

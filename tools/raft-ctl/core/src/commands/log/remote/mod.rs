@@ -100,6 +100,7 @@ impl RemoteLog {
 
     /// Extends the view to the node's newest entries. After an error, the view is unchanged.
     pub(super) fn advance(&mut self) -> Result<Option<Discontinuity>, CliError> {
+        self.node.stop_pacing();
         let (status, base, end) = self.query_view()?;
         let node = &mut self.node;
         let discontinuity = self.history.find_discontinuity(base, |id| node.contains(id))?;
