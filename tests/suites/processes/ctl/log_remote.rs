@@ -225,11 +225,43 @@ fn what_needs_the_files_says_so() {
     let cluster = Cluster::start_with(&ClusterSpec::SINGLE_NODE, NO_LOG_RETENTION);
     cluster.wait_for_leader();
     compact_log(&cluster);
-    for line in ["log ls", "log verify", "meta show", "log tail --offsets", "log dump --replay"] {
+    for line in ["log ls", "log verify", "meta show", "log tail --offsets"] {
         let output = remote(&cluster, &format!("-n 1 {line}"));
         assert_contains(&output.stderr, &[" files", "on the node's host"]);
         assert_eq!(output.expect_code(2), "");
     }
+}
+
+#[test]
+fn compacted_log_is_replayed_from_a_downloaded_snapshot() {
+    let cluster = Cluster::start_with(&ClusterSpec::SINGLE_NODE, NO_LOG_RETENTION);
+    cluster.wait_for_leader();
+    put(&cluster, "count 41");
+    compact_log(&cluster);
+    cluster.ctl("incr count");
+    cluster.ctl("snapshot trigger");
+    let from = number_after(&cluster.ctl("incr count --json"), "\"index\":");
+    let sums = [r#""count" +1 = 42"#, r#""count" +1 = 43"#];
+    for (line, expected) in
+        [("dump 1", &sums[..]), ("tail 1", &sums), (&format!("dump 1 --from {from}"), &sums[1..])]
+    {
+        let listing = remote(&cluster, &format!("log {line} --key count --replay")).expect_code(0);
+        assert_contains(&listing, expected);
+    }
+    let mut dump = cluster.ctl_command("-c remote.ini log dump 1 --replay");
+    let output = run(dump.env("TMPDIR", "missing"));
+    assert_contains(&output.stderr, &["set TMPDIR"]);
+    output.expect_code(8);
+
+    // After a gap, the replay starts over from a newer snapshot.
+    let mut tail = cluster.start_ctl("-c remote.ini log tail 1 -f --key count --replay");
+    tail.wait_for_output(sums[1]);
+    tail.freeze();
+    cluster.ctl("incr count");
+    compact_log(&cluster);
+    cluster.ctl("incr count");
+    tail.signal(rustix::process::Signal::CONT);
+    tail.wait_for_output(r#""count" +1 = 45"#);
 }
 
 #[test]

@@ -24,5 +24,6 @@ pub mod output;
 pub mod parallel;
 pub mod progress;
 pub mod signals;
+pub(crate) mod spool;
 pub mod staleness;
 pub mod transaction;

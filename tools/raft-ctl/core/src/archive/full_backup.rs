@@ -1,10 +1,7 @@
 //! Downloads, decrypts and verifies a full backup.
 
-use std::fs::File;
-use std::io::{self, Read, Write};
-use std::os::fd::AsRawFd;
+use std::io::{self, Read};
 use std::path::PathBuf;
-use std::{env, process};
 
 use raft_archive::{
     ArchiveTarget, ClusterHash, FileError, FileErrorKind, FileName, FileReadResult,
@@ -13,16 +10,12 @@ use raft_storage::{RealDisk, SnapshotFile};
 
 use super::encryption::{Identities, decryption_error};
 use crate::error::CliError;
+use crate::spool::SpoolFile;
 
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// The directory for downloaded backups, unless `TMPDIR` is set. `/tmp` is avoided because it is
-/// often in memory.
-const DEFAULT_SPOOL_DIR: &str = "/var/tmp";
-
-/// A verified full backup in a local file. The file is unlinked, so no decrypted data outlives this
-/// process.
-pub(crate) struct FullBackupFile(File);
+/// A verified full backup in a local file.
+pub(crate) struct FullBackupFile(SpoolFile);
 
 /// Wraps read errors of the archive target in `ErrorKind::Other`, to distinguish them from
 /// decryption errors.
@@ -47,17 +40,11 @@ impl FullBackupFile {
         on_progress: &mut dyn FnMut(u64),
     ) -> FileReadResult<FullBackupFile> {
         identities.require_key_for(name)?;
-        let spool_dir =
-            env::var_os("TMPDIR").map_or_else(|| DEFAULT_SPOOL_DIR.into(), PathBuf::from);
-        let write_error = |error| {
-            CliError::file_io(&spool_dir, "written to", &error)
-                .hint("set TMPDIR to a directory with enough free space for a snapshot")
-        };
         let read_error = |error: io::Error| match error.kind() {
             io::ErrorKind::Other => Err(target.read_error(name, error)),
             _ => Ok(Err(decryption_error(name, &error))),
         };
-        let mut file = tempfile::tempfile_in(&spool_dir).map_err(write_error)?;
+        let mut file = SpoolFile::create()?;
         let Some(input) = target.open(name)? else { return Ok(Err(FileError::deleted(name))) };
         let mut input: Box<dyn Read> = Box::new(TargetReader(input));
         if name.is_encrypted() {
@@ -74,7 +61,7 @@ impl FullBackupFile {
                 Ok(length) => length,
                 Err(error) => return read_error(error),
             };
-            file.write_all(&buffer[..length]).map_err(write_error)?;
+            file.write(&buffer[..length])?;
             total_bytes += length as u64;
             on_progress(total_bytes);
         }
@@ -82,7 +69,7 @@ impl FullBackupFile {
 
     /// A path through which this process and its children can open the file.
     pub(crate) fn path(&self) -> PathBuf {
-        format!("/proc/{}/fd/{}", process::id(), self.0.as_raw_fd()).into()
+        self.0.path()
     }
 
     /// Verifies every byte, and checks that the content matches the file name.

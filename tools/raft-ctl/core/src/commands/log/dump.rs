@@ -19,7 +19,7 @@ pub(super) fn run(
     let mut source = LogSource::open(args.source.dir.as_deref(), global)?;
     let layout = column_layout(&source, &args.listing, args.offsets, out)?;
     let mut lister =
-        EntryLister::new(&source, &filter, &args.listing, layout)?.with_limit(args.limit);
+        EntryLister::new(&mut source, &filter, &args.listing, layout)?.with_limit(args.limit);
     print_header(&source, layout, out)?;
     let last_index = *filter.indexes.end();
     let print_result = lister.print_up_to(&mut source, last_index, |_| {}, out);

@@ -1,16 +1,14 @@
 //! Lists the entries of a node's log, for `log dump` and `log tail`.
 
 use raft_ctl_args::ListingArgs;
-use raft_model::{EntryHeader, Index, LogId};
-use raft_state::kv::Machine;
+use raft_model::{EntryHeader, Index};
 
 use super::files::LogFiles;
+use super::replay_state::load_state_before;
 use super::source::{LogSource, SourceItem};
-use crate::codes::ErrorCode;
 use crate::commands::entries::{
     ColumnLayout, EntryFilter, EntryPrinter, EntryReplayer, EntrySelector,
 };
-use crate::commands::snapshot::state;
 use crate::error::CliError;
 use crate::output::{DIM, Output, or_dash, styled, wrap_parts};
 
@@ -45,7 +43,7 @@ impl From<CliError> for ListingEnd {
 
 impl EntryLister {
     pub(super) fn new(
-        source: &LogSource,
+        source: &mut LogSource,
         filter: &EntryFilter,
         args: &ListingArgs,
         layout: ColumnLayout,
@@ -153,54 +151,13 @@ pub(super) fn column_layout(
 }
 
 pub(super) fn build_selector(
-    source: &LogSource,
+    source: &mut LogSource,
     filter: &EntryFilter,
     args: &ListingArgs,
 ) -> Result<EntrySelector, CliError> {
     let machine =
         args.replay.then(|| load_state_before(source, *filter.indexes.start())).transpose()?;
     EntrySelector::new(filter.clone(), machine.map(EntryReplayer::new))
-}
-
-/// Loads the state at which `--replay` starts: the latest state before index `first` from which the
-/// log continues, or else the earliest state from which it does.
-fn load_state_before(source: &LogSource, first: Index) -> Result<Machine, CliError> {
-    let base = source.base();
-    if base == LogId::ORIGIN && source.files().is_none() {
-        return Ok(Machine::new());
-    }
-    let source = source.require_files("--replay of a compacted log")?;
-    let mut snapshots =
-        source.directory.as_ref().map_or(Ok(Vec::new()), |directory| directory.snapshots())?;
-    snapshots.retain(|snapshot| snapshot.last.index >= base.index);
-    // Snapshots are sorted newest first.
-    let (later, earlier) =
-        snapshots.split_at(snapshots.partition_point(|snapshot| snapshot.last.index >= first));
-    // An uncompacted log can be replayed from the empty state, so it needs no later snapshot.
-    let later = if base == LogId::ORIGIN { &[] } else { later };
-    let mut last_error =
-        CliError::usage(format!("--replay needs a snapshot, because the log begins after {base}"))
-            .hint("give the whole data directory");
-    for snapshot in earlier.iter().chain(later.iter().rev()) {
-        match state::load_store(&source.path.join("snapshots").join(&snapshot.name)) {
-            Ok(machine) => {
-                if snapshot.last.index >= first.max(base.index.next()) {
-                    log::warn!(
-                        "the replay begins after entry {}: there is no older snapshot",
-                        snapshot.last.index
-                    );
-                }
-                return Ok(machine);
-            }
-            // The snapshot may be corrupt, or the node may have just removed it.
-            Err(error) if error.code() != ErrorCode::Usage => {
-                log::warn!("{}", error.summary());
-                last_error = error;
-            }
-            Err(error) => return Err(error),
-        }
-    }
-    if base == LogId::ORIGIN { Ok(Machine::new()) } else { Err(last_error) }
 }
 
 /// Prints `# node 3  cluster 6f1d2c00  term 7  voted_for 2  first 1  last 83  commit 82`, and the

@@ -8,6 +8,7 @@ mod lag;
 mod listing;
 mod ls;
 mod remote;
+mod replay_state;
 mod show;
 mod source;
 mod stat;

@@ -46,7 +46,7 @@ pub(super) fn run(
         }
     };
     filter.indexes = tail_start_index(&mut source, &filter, args, &mut on_entry)?..=MAX_INDEX;
-    let mut lister = EntryLister::new(&source, &filter, &args.listing, layout)?;
+    let mut lister = EntryLister::new(&mut source, &filter, &args.listing, layout)?;
     print_header(&source, layout, out)?;
     let mut outage = OutageReporter { is_following: args.follow, is_reported: false };
     outage.tolerate(lister.print_up_to(&mut source, MAX_INDEX, on_entry, out))?;
@@ -65,7 +65,14 @@ pub(super) fn run(
             // A replay can neither rewind nor skip entries, so start over.
             drop(lister);
             filter.indexes = discontinuity.first_new..=MAX_INDEX;
-            lister = EntryLister::new(&source, &filter, &args.listing, layout)?;
+            lister = loop {
+                // A replay may download a snapshot.
+                let result = EntryLister::new(&mut source, &filter, &args.listing, layout);
+                match outage.tolerate(result)? {
+                    Some(lister) => break lister,
+                    None => out.sleep(POLL_INTERVAL)?,
+                }
+            };
         }
         let result = lister.print_up_to(&mut source, MAX_INDEX, |entry| lag.observe(entry), out);
         if outage.tolerate(result)?.is_some() {

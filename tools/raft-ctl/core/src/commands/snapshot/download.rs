@@ -142,7 +142,7 @@ impl SnapshotDownload<'_> {
         );
         CliError::new(ErrorCode::SnapshotGone, message)
             .detail(self.describe_progress())
-            .hint("nothing was written; run the command again to save a newer snapshot")
+            .hint("nothing was written; run the command again to get a newer snapshot")
     }
 
     fn describe_progress(&self) -> String {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use raft_client::Endpoint;
 use raft_model::events::HealthCode;
-use raft_model::{Index, SnapshotId};
+use raft_model::{Index, NodeId, SnapshotId};
 use raft_wire::RetainedSnapshot;
 
 use crate::commands::cluster_status::{ClusterStatus, QueriedNode};
@@ -26,6 +26,12 @@ pub(in crate::commands) struct DownloadSource {
     pub(super) node_id: Option<u16>,
     pub(super) name: String,
     pub(super) endpoint: Endpoint,
+}
+
+impl DownloadSource {
+    pub(in crate::commands) fn new(id: NodeId, endpoint: Endpoint) -> DownloadSource {
+        DownloadSource { node_id: Some(id.number()), name: format!("node {id}"), endpoint }
+    }
 }
 
 impl SnapshotInventory {

@@ -4,13 +4,16 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use raft_client::{Client, ClientError};
-use raft_model::{Index, LogId, Term};
+use raft_model::{Index, LogId, NodeId, SnapshotId, Term};
 use raft_wire::{LogPage, LogRequest, MAX_LOG_ANCHORS, StatusReply};
 
 use crate::codes::ErrorCode;
+use crate::commands::snapshot::download::download_snapshot;
+use crate::commands::snapshot::inventory::DownloadSource;
 use crate::context::Context;
 use crate::diagnose;
 use crate::error::CliError;
+use crate::spool::SpoolFile;
 
 /// While the log grows, each page is followed by a pause of this many times its duration. So a
 /// reader takes at most a twentieth of the time of the node's threads, disk and link.
@@ -92,6 +95,19 @@ impl NodeConnection {
 
     pub(super) fn status(&mut self) -> Result<Box<StatusReply>, CliError> {
         self.request(Client::status)
+    }
+
+    /// Lists the node's snapshots, newest first.
+    pub(super) fn snapshots(&mut self) -> Result<Vec<SnapshotId>, CliError> {
+        Ok(self.request(Client::snapshots)?.iter().map(|snapshot| snapshot.id).collect())
+    }
+
+    /// Downloads a snapshot without pauses, during which the node might compact the entries after it.
+    pub(super) fn download(&self, node: NodeId, id: SnapshotId) -> Result<SpoolFile, CliError> {
+        let mut file = SpoolFile::create()?;
+        let sources = vec![DownloadSource::new(node, self.context.endpoints[0].clone())];
+        download_snapshot(id, sources, &mut |chunk| file.write(chunk), &self.context)?;
+        Ok(file)
     }
 
     /// Requests the entries after `prev`. The node sends them only if its log contains `end`, so

@@ -11,7 +11,7 @@ use std::ops::RangeInclusive;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raft_model::{Batch, ClockOffsets, EntryHeader, EntryKind, Index, LogId};
+use raft_model::{Batch, ClockOffsets, EntryHeader, EntryKind, Index, LogId, SnapshotId};
 use raft_wire::StatusReply;
 
 use self::connection::{NodeConnection, RETRY_DELAY};
@@ -24,6 +24,7 @@ use crate::commands::entries::{EntryDate, NodeEntry};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::node_directory::announce;
+use crate::spool::SpoolFile;
 
 /// How long to wait for the node to store its last entries, and to learn of their commit.
 const SETTLE_WAIT: Duration = Duration::from_secs(1);
@@ -96,6 +97,15 @@ impl RemoteLog {
     pub(super) fn entries_in(&self, bytes: u64) -> u64 {
         let count = self.status.last.0.saturating_sub(self.status.first.0).saturating_add(1);
         (bytes / (self.status.log_bytes / count).max(1)).max(1)
+    }
+
+    /// Lists the node's snapshots, newest first.
+    pub(super) fn snapshots(&mut self) -> Result<Vec<SnapshotId>, CliError> {
+        self.node.snapshots()
+    }
+
+    pub(super) fn download_snapshot(&self, id: SnapshotId) -> Result<SpoolFile, CliError> {
+        self.node.download(self.status.node.id, id)
     }
 
     /// Extends the view to the node's newest entries. After an error, the view is unchanged.
