@@ -84,11 +84,8 @@ impl RunRules {
     #[inline(always)]
     pub(super) fn proposal<'a>(&'a mut self, kind: EntryKind, command: &'a [u8]) -> Proposal<'a> {
         let author = self.author.as_mut().ok().and_then(Option::as_mut);
-        let author = author.filter(|_| kind == EntryKind::COMMAND);
-        let (kind, payload) = match author.and_then(|author| author.attach_user(command)) {
-            Some(payload) => (EntryKind::USER_COMMAND, payload),
-            None => (kind, command),
-        };
+        let named = author.and_then(|author| author.attach_user(kind, command, self.feature_level));
+        let (kind, payload) = named.unwrap_or((kind, command));
         Proposal { kind, payload, executed_at: None }
     }
 }

@@ -152,10 +152,15 @@ impl<'a, M: RawMachine> DecodedEntry<'a, M> {
             EntryKind::USER_COMMAND => {
                 let sender = UserCommand::decode(payload)?;
                 let command = ReplicatedState::<M>::decode_command(sender.command)?;
-                DecodedEntry::Command { command, sender: Some(sender) }
+                DecodedEntry::Command {
+                    command,
+                    sender: (!sender.is_admin_close).then_some(sender),
+                }
             }
             EntryKind::SETTINGS => DecodedEntry::Settings(Settings::decode(payload)?),
-            EntryKind::PERMISSIONS => DecodedEntry::Permissions(PermissionChange::decode(payload)?),
+            EntryKind::PERMISSIONS => {
+                DecodedEntry::Permissions(PermissionChange::decode_entry(payload)?.0)
+            }
             EntryKind::CHECKPOINT => DecodedEntry::Checkpoint(Checkpoint::decode(payload)?),
             EntryKind::FEATURE_LEVEL => {
                 let FeatureLevel { level, version } = FeatureLevel::decode(payload)?;

@@ -25,7 +25,8 @@ use super::fields::read_bounded_u8;
 /// - Level 11 adds the dates of entries.
 /// - Level 12 adds the nonce with which a client opens a session for itself alone.
 /// - Level 13 adds separate limits for sessions with keys, other open sessions, and closed ones.
-///   It also lets nodes reuse their log segments.
+///   It also lets nodes reuse their log segments, and names the admin who changed users or roles,
+///   or closed a session.
 pub const FEATURE_LEVEL: u32 = 13;
 
 /// The first version of this program that supports [`FEATURE_LEVEL`]. A node that doesn't support the

@@ -3,8 +3,10 @@
 
 use std::sync::Arc;
 
+use raft_model::EntryKind;
+use raft_state::machine::command::Envelope;
 use raft_state::machine::key::are_equal;
-use raft_state::machine::users::UserCommand;
+use raft_state::machine::users::{ADMIN_NAMES_FEATURE_LEVEL, PermissionChange, UserCommand};
 
 use super::rules::authorize_command;
 use super::to_request_error;
@@ -54,13 +56,40 @@ impl RunAuthor {
         Ok(())
     }
 
-    /// Encodes the command that was just permitted as a [`UserCommand`], if it should be one.
+    /// The kind and payload of the entry for the command that was just permitted, if that entry
+    /// should name the user.
     #[inline]
-    pub(crate) fn attach_user(&mut self, command: &[u8]) -> Option<&[u8]> {
-        (self.prefix_len > 0).then(|| {
-            self.payload.truncate(self.prefix_len);
-            self.payload.extend_from_slice(command);
-            &self.payload[..]
-        })
+    pub(crate) fn attach_user(
+        &mut self,
+        kind: EntryKind,
+        command: &[u8],
+        feature_level: u32,
+    ) -> Option<(EntryKind, &[u8])> {
+        if kind != EntryKind::COMMAND || self.prefix_len == 0 {
+            return self.attach_admin(kind, command, feature_level);
+        }
+        self.payload.truncate(self.prefix_len);
+        self.payload.extend_from_slice(command);
+        Some((EntryKind::USER_COMMAND, &self.payload[..]))
+    }
+
+    /// Handles an admin's commands, whose entries name the user only for readers of the log.
+    fn attach_admin(
+        &mut self,
+        kind: EntryKind,
+        command: &[u8],
+        feature_level: u32,
+    ) -> Option<(EntryKind, &[u8])> {
+        let user = self.requester.user().filter(|_| feature_level >= ADMIN_NAMES_FEATURE_LEVEL)?;
+        let is_close = || matches!(Envelope::decode(command), Ok(Envelope::Close(_)));
+        let (kind, payload) = if kind == EntryKind::PERMISSIONS {
+            (kind, PermissionChange::encode_entry(command, user))
+        } else if self.requester.is_admin() && is_close() {
+            (EntryKind::USER_COMMAND, UserCommand::admin_close(user, command).encode())
+        } else {
+            return None;
+        };
+        (self.payload, self.prefix_len, self.session) = (payload, 0, None);
+        Some((kind, &self.payload[..]))
     }
 }

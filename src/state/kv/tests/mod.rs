@@ -90,7 +90,7 @@ impl TestReplica {
     fn apply_command_as(&mut self, user: Option<&str>, command: &Command<'_>) -> (Index, Vec<u8>) {
         let command = &encode_command(command);
         check_command(command, 1 << 20).unwrap();
-        let result = match user.map(|user| UserCommand { opens_shared: false, user, command }) {
+        let result = match user.map(|user| UserCommand::new(user, command, false)) {
             Some(user_command) => self.apply_entry(EntryKind::USER_COMMAND, &user_command.encode()),
             None => self.apply_entry(EntryKind::COMMAND, command),
         };

@@ -22,6 +22,20 @@ fn apply_change(
     PermissionChange::decode_response(&response).unwrap()
 }
 
+#[test]
+fn only_an_entry_can_name_the_author_of_a_change() {
+    for change in [PermissionChange::Disable, set_user("bob", &["admin"])] {
+        let command = encode_to_vec(|out| change.encode(out));
+        let payload = PermissionChange::encode_entry(&command, "ann");
+        assert_eq!(PermissionChange::decode_entry(&command), Ok((change.clone(), None)));
+        assert_eq!(PermissionChange::decode_entry(&payload), Ok((change, Some("ann"))));
+        assert!(PermissionChange::decode(&payload).is_err());
+        for invalid in [&payload, &command].map(|it| PermissionChange::encode_entry(it, "\x1b")) {
+            assert!(PermissionChange::decode_entry(&invalid).is_err());
+        }
+    }
+}
+
 fn set_user<'a>(name: &'a str, roles: &[&'a str]) -> PermissionChange<'a> {
     PermissionChange::SetUser { name, roles: roles.iter().copied().collect() }
 }

@@ -20,7 +20,7 @@ fn open_command(id: SessionId<'_>, nonce: u64) -> Vec<u8> {
 
 fn open_as(replica: &mut TestReplica, user: Option<&str>, nonce: u64) -> Response<'static> {
     let command = &open_command(ID, nonce);
-    let result = match user.map(|user| UserCommand { opens_shared: false, user, command }) {
+    let result = match user.map(|user| UserCommand::new(user, command, false)) {
         Some(user_command) => replica.apply_entry(EntryKind::USER_COMMAND, &user_command.encode()),
         None => replica.apply_entry(EntryKind::COMMAND, command),
     };

@@ -25,6 +25,10 @@ pub const MAX_TOKENS: u8 = 8;
 /// The feature level that a cluster needs for users and roles.
 pub const PERMISSIONS_LEVEL: u32 = 4;
 
+/// The feature level from which the log names the admin who changed users or roles, or closed a
+/// session.
+pub const ADMIN_NAMES_FEATURE_LEVEL: u32 = 13;
+
 /// The first bytes of the command and of its response.
 const COMMAND_TAG: u8 = 9;
 const RESPONSE_TAG: u8 = 18;
@@ -249,30 +253,54 @@ impl<'a> PermissionChange<'a> {
     /// Decodes the output of [`PermissionChange::encode`]. Rejects trailing bytes.
     pub fn decode(bytes: &'a [u8]) -> Result<PermissionChange<'a>, DecodeError> {
         let mut reader = reader_after_tag(COMMAND_TAG, "operation", bytes)?;
+        let change = PermissionChange::read(&mut reader)?;
+        reader.finish()?;
+        Ok(change)
+    }
+
+    /// Returns the payload of an entry that has this encoded change, and names its author.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn encode_entry(command: &[u8], author: &str) -> Vec<u8> {
+        let mut payload = command.to_vec();
+        payload.put_short_bytes(author.as_bytes());
+        payload
+    }
+
+    /// Decodes an entry's payload: a change, and perhaps its author. Only the leader can add the
+    /// author, because a client's command must pass [`PermissionChange::decode`].
+    #[doc(hidden)]
+    pub fn decode_entry(
+        payload: &'a [u8],
+    ) -> Result<(PermissionChange<'a>, Option<&'a str>), DecodeError> {
+        let mut reader = reader_after_tag(COMMAND_TAG, "operation", payload)?;
+        let change = PermissionChange::read(&mut reader)?;
+        let has_author = reader.offset() < payload.len();
+        let author = has_author.then(|| read_name(&mut reader)).transpose()?;
+        reader.finish()?;
+        Ok((change, author))
+    }
+
+    fn read(reader: &mut ByteReader<'a>) -> Result<PermissionChange<'a>, DecodeError> {
         let kind = reader.u8("change")?;
         if kind == DISABLE {
-            reader.finish()?;
             return Ok(PermissionChange::Disable);
         }
         if !(SET_ROLE..=ENABLE).contains(&kind) {
             return Err(reader.invalid("change", 1, u64::from(kind)));
         }
-        let name = read_name(&mut reader)?;
-        let change = match kind {
-            SET_ROLE => PermissionChange::SetRole { name, role: Role::decode(&mut reader)? },
+        let name = read_name(reader)?;
+        Ok(match kind {
+            SET_ROLE => PermissionChange::SetRole { name, role: Role::decode(reader)? },
             REMOVE_ROLE => PermissionChange::RemoveRole { name },
-            SET_USER => PermissionChange::SetUser { name, roles: read_role_names(&mut reader)? },
+            SET_USER => PermissionChange::SetUser { name, roles: read_role_names(reader)? },
             REMOVE_USER => PermissionChange::RemoveUser { name },
-            ADD_TOKEN => {
-                PermissionChange::AddToken { user: name, token: read_token_hash(&mut reader)? }
-            }
+            ADD_TOKEN => PermissionChange::AddToken { user: name, token: read_token_hash(reader)? },
             REMOVE_TOKEN => {
-                PermissionChange::RemoveToken { user: name, token: read_token_hash(&mut reader)? }
+                PermissionChange::RemoveToken { user: name, token: read_token_hash(reader)? }
             }
             _ => PermissionChange::Enable { by: name },
-        };
-        reader.finish()?;
-        Ok(change)
+        })
     }
 
     /// Decodes the response to a change.

@@ -7,6 +7,7 @@ use raft_model::names::parse_name;
 use raft_model::{ByteReader, DecodeError, EntryKind, EntryRef, PutBytes};
 
 use super::change::read_name;
+use crate::machine::command::CLOSE_SESSION;
 
 /// The feature level from which sessions have owners.
 pub const SESSION_OWNERS_FEATURE_LEVEL: u32 = 6;
@@ -14,6 +15,9 @@ pub const SESSION_OWNERS_FEATURE_LEVEL: u32 = 6;
 /// The complete response to a command that uses another user's session. Clients never receive it:
 /// the node rejects the request instead.
 pub const FOREIGN_SESSION_RESPONSE: &[u8] = &[19];
+
+/// The first byte of the entry in which an admin closes a session.
+const ADMIN_CLOSE_FLAG: u8 = 2;
 
 /// The payload of an [`EntryKind::USER_COMMAND`] entry. Only a leader creates one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -25,20 +29,30 @@ pub struct UserCommand<'a> {
     pub user: &'a str,
     /// The encoded command, as the client sent it.
     pub command: &'a [u8],
+    /// Whether the user is an admin who closes a session, and so needn't own it.
+    pub(crate) is_admin_close: bool,
 }
 
 impl<'a> UserCommand<'a> {
     #[doc(hidden)]
     #[must_use]
     pub const fn new(user: &'a str, command: &'a [u8], opens_shared: bool) -> UserCommand<'a> {
-        UserCommand { opens_shared, user, command }
+        UserCommand { opens_shared, user, command, is_admin_close: false }
     }
 
-    /// The encoding: whether it opens a shared session (1 byte), user (1 + length), command.
+    /// Names the admin who sent `command`, which must close a session.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn admin_close(user: &'a str, command: &'a [u8]) -> UserCommand<'a> {
+        UserCommand { opens_shared: false, user, command, is_admin_close: true }
+    }
+
+    /// The encoding: a flag (1 byte), user (1 + length), command. The flag is 1 if the command
+    /// opens a shared session, 2 if an admin closes a session, and otherwise 0.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(2 + self.user.len() + self.command.len());
-        out.put_bool(self.opens_shared);
+        out.push(if self.is_admin_close { ADMIN_CLOSE_FLAG } else { u8::from(self.opens_shared) });
         out.put_short_bytes(self.user.as_bytes());
         out.extend_from_slice(self.command);
         out
@@ -50,17 +64,22 @@ impl<'a> UserCommand<'a> {
         if let Some((flag @ (0 | 1), user, command)) = split_fields(payload)
             && let Some(user) = parse_name(user)
         {
-            return Ok(UserCommand { opens_shared: flag == 1, user, command });
+            return Ok(UserCommand::new(user, command, flag == 1));
         }
         UserCommand::decode_with_errors(payload)
     }
 
     #[cold]
     fn decode_with_errors(payload: &'a [u8]) -> Result<UserCommand<'a>, DecodeError> {
+        if let Some((ADMIN_CLOSE_FLAG, user, command @ [CLOSE_SESSION, ..])) = split_fields(payload)
+            && let Some(user) = parse_name(user)
+        {
+            return Ok(UserCommand::admin_close(user, command));
+        }
         let mut reader = ByteReader::new(payload);
         let opens_shared = reader.bool("opens a shared session")?;
         let user = read_name(&mut reader)?;
-        Ok(UserCommand { opens_shared, user, command: &payload[reader.offset()..] })
+        Ok(UserCommand::new(user, &payload[reader.offset()..], opens_shared))
     }
 
     /// The owner of a session that the command opens.
@@ -92,6 +111,17 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn only_a_session_close_can_skip_the_owner_check() {
+        let close = UserCommand::admin_close("ann", &[CLOSE_SESSION, 1]);
+        assert_eq!(UserCommand::decode(&close.encode()), Ok(close));
+        for command in [&[][..], &[CLOSE_SESSION + 1]] {
+            assert!(
+                UserCommand::decode(&UserCommand::admin_close("ann", command).encode()).is_err()
+            );
+        }
+    }
 
     proptest! {
         #[test]

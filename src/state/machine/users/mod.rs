@@ -10,8 +10,8 @@ mod token;
 
 pub(super) use change::read_name;
 pub use change::{
-    MAX_ROLES, MAX_ROLES_PER_USER, MAX_TOKENS, MAX_USERS, PERMISSIONS_LEVEL, PermissionChange,
-    PermissionRejection,
+    ADMIN_NAMES_FEATURE_LEVEL, MAX_ROLES, MAX_ROLES_PER_USER, MAX_TOKENS, MAX_USERS,
+    PERMISSIONS_LEVEL, PermissionChange, PermissionRejection,
 };
 pub use command::FOREIGN_SESSION_RESPONSE;
 pub use command::UserCommand;

@@ -45,6 +45,20 @@ fn type_and_key_must_match_the_same_write() {
 }
 
 #[test]
+fn checks_of_an_import_are_not_listed_as_writes() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    put(&cluster, "imported v");
+    std::fs::write(cluster.directory().join("keys.jsonl"), cluster.ctl("export")).unwrap();
+    cluster.ctl("del imported");
+    cluster.ctl("import --from keys.jsonl");
+    for (filter, expected_count) in [("--key other", 0), ("--type del", 1), ("--key imported", 3)] {
+        let output = cluster.ctl(&format!("log dump 1 --json {filter}"));
+        assert_eq!(output.lines().count(), expected_count, "{filter}: {output}");
+    }
+    assert_contains(&cluster.ctl("log dump 1 --type txn"), &["no change"]);
+}
+
+#[test]
 fn limit_counts_matching_entries_and_says_where_to_continue() {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     let indexes = ["a 1", "b 2", "a 3", "a 4"].map(|pair| put(&cluster, pair));

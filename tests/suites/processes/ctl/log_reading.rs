@@ -381,6 +381,45 @@ fn log_displays_filters_and_aggregates_users_and_prefixes() {
 }
 
 #[test]
+fn administrative_entries_show_their_author_and_outcome() {
+    for (extra_settings, author) in [("MaxFeatureLevel = 12", ""), ("", "ann: ")] {
+        let cluster =
+            Cluster::start_and_elect(&ClusterSpec { extra_settings, ..ClusterSpec::SINGLE_NODE });
+        cluster.ctl("role set root --admin");
+        for user in ["ann", "bob"] {
+            cluster.ctl(&format!("user add {user} --role root"));
+            let token = cluster.ctl(&format!("user token {user}"));
+            fs::write(cluster.directory().join(user), token).expect("failed to write the file");
+        }
+        cluster.ctl("user enable ann --token-file ann");
+        cluster.ctl("session open job --token-file bob");
+        for line in ["session close job", "user rm bob"] {
+            cluster.ctl(&format!("{line} --token-file ann"));
+        }
+        assert_ne!(cluster.try_ctl("user rm ann --token-file ann").code, 0);
+        cluster.ctl("user disable --token-file ann");
+
+        let dump = "dump --type permissions_on,session_close,user_rm,permissions_off";
+        let disabled = format!("permissions_off {author}").trim_end_matches([':', ' ']).to_owned();
+        let as_logged = [
+            "permissions_on? ann".to_owned(),
+            format!("session_close? {author}\"job\""),
+            format!("user_rm? {author}bob"),
+            format!("user_rm? {author}ann"),
+            disabled,
+        ];
+        assert_eq!(list_entries(&cluster, dump), as_logged);
+        let mut replayed = as_logged.map(|line| line.replace('?', ""));
+        replayed[3] = format!("user_rm {author}REFUSED (last_admin): ann");
+        assert_eq!(list_entries(&cluster, &format!("{dump} --replay")), replayed);
+
+        let by_ann = parse_indexes(&cluster.ctl("log dump 1 --user ann --json"));
+        assert_eq!(by_ann.len(), if author.is_empty() { 1 } else { 5 });
+        assert_contains(&cluster.ctl(&format!("log show 1 {}", by_ann[0])), &["may have failed"]);
+    }
+}
+
+#[test]
 fn redis_writes_are_displayed_as_redis_commands() {
     let cluster = start_single_node();
     let gate = Gate::start_with(&cluster, &["--allow-flush"]);

@@ -1,6 +1,7 @@
 //! Tests of administrative operations in a cluster with TLS and permissions.
 
 use raft_client::{Client, ClientAuth};
+use raft_test_cluster::harness::Process;
 
 use super::*;
 use crate::membership::members::node_address;
@@ -105,4 +106,23 @@ fn node_that_ignores_permissions_is_reported_until_restart() {
         );
         assert!(code == 1 || !ignores_permissions, "{health}");
     }
+}
+
+#[test]
+fn workstation_with_a_token_replays_any_node_through_one_endpoint() {
+    let cluster = cluster_with_permissions(&BASE_SPEC);
+    for line in ["role set reader --backup", "user add eve --role reader", "snapshot trigger"] {
+        ctl(&cluster, line);
+    }
+    issue_token(&cluster, "eve");
+    assert_ne!(try_ctl(&cluster, "user rm admin").0, 0);
+    let empty = cluster.directory().join("empty");
+    fs::create_dir(&empty).expect("failed to create the directory");
+    let (host, port) = cluster.address(1);
+    let options = format!("-e {host}:{port} --ca ../tls/ca.pem --token-file ../token");
+    let line = format!("{options} log tail 2 -f --type user_rm --replay");
+    let mut command = cluster.ctl_command(&line);
+    command.env_remove("RAFT_CONFIG").current_dir(&empty);
+    let mut tail = Process::start(command, "tail", empty.join("output"));
+    tail.wait_for_outputs(&["reading node 2 at ", "admin: REFUSED (last_admin): admin"]);
 }

@@ -117,6 +117,9 @@ fn transaction_text(transaction: &Transaction<'_>, style: LineStyle<'_>) -> Stri
     if transaction.conditions().next().is_some() {
         return transaction::format_transaction(transaction);
     }
+    if transaction.actions(true).next().is_none() {
+        return "no change".to_owned();
+    }
     // Without conditions, only the `then` actions run. A gate (`raft-gate`) batches the writes of
     // many clients into one entry, so display only those that match the key filter.
     let is_match = |action: &Action<'_>| {

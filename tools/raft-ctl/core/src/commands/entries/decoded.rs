@@ -50,6 +50,7 @@ impl<'a> DecodedEntry<'a> {
                 let user_command = UserCommand::decode(entry.payload()).ok();
                 user_command.map(|user_command| (user_command.user, user_command.command)).unzip()
             }
+            EntryKind::PERMISSIONS => (permission_author(entry.payload()), None),
             _ => (None, None),
         };
         DecodedEntry {
@@ -75,11 +76,17 @@ impl<'a> DecodedEntry<'a> {
             EntryBody::Executed(_) => Some("exec"),
             EntryBody::Custom { .. } => Some("apply"),
             EntryBody::Internal if kind == EntryKind::PERMISSIONS => {
-                PermissionChange::decode(self.entry.payload()).ok().map(|change| change.name())
+                self.permission_change().map(|change| change.name())
             }
             EntryBody::Internal => None,
         };
         name.or(kind.name()).map_or_else(|| format!("kind {}", kind.0).into(), Cow::Borrowed)
+    }
+
+    fn permission_change(&self) -> Option<PermissionChange<'a>> {
+        let payload =
+            (self.entry.kind() == EntryKind::PERMISSIONS).then(|| self.entry.payload())?;
+        PermissionChange::decode_entry(payload).ok().map(|(change, _)| change)
     }
 
     pub(super) const fn session(&self) -> Option<SessionHeader<'a>> {
@@ -93,7 +100,7 @@ impl<'a> DecodedEntry<'a> {
         }
     }
 
-    /// Calls `visit` for each write, including those in both branches of a transaction.
+    /// Calls `visit` for each write, in whichever branch of a transaction may run.
     pub(in crate::commands) fn for_each_write(&self, visit: &mut impl FnMut(KeyWrite<'a>)) {
         match &self.body {
             EntryBody::Command(Command::Change { operation, .. }) => {
@@ -109,7 +116,7 @@ impl<'a> DecodedEntry<'a> {
         }
     }
 
-    /// Whether the entry's writes depend on the current values of keys.
+    /// Whether the entry's effect depends on the current keys, sessions or users.
     pub(super) fn is_conditional(&self) -> bool {
         match self.body {
             EntryBody::Command(Command::Change { operation, .. }) => {
@@ -118,7 +125,11 @@ impl<'a> DecodedEntry<'a> {
             EntryBody::Command(Command::Transact { transaction, .. }) => {
                 may_fail(Action::Nested(transaction))
             }
-            _ => false,
+            EntryBody::Command(Command::OpenSession { .. } | Command::CloseSession(_)) => true,
+            EntryBody::Internal => {
+                self.permission_change().is_some_and(|change| change != PermissionChange::Disable)
+            }
+            EntryBody::Executed(_) | EntryBody::Custom { .. } => false,
         }
     }
 }
@@ -149,7 +160,7 @@ impl<'a> KeyWrite<'a> {
             }
             Action::DeleteRange { from, to, .. } => visit(KeyWrite::Range { from, to }),
             Action::Nested(transaction) => {
-                for action in all_actions(&transaction) {
+                for action in reachable_actions(&transaction) {
                     KeyWrite::for_each_in(action, visit);
                 }
             }
@@ -178,9 +189,22 @@ pub(in crate::commands) fn display_name(type_name: &str) -> &str {
     }
 }
 
-/// Returns the actions of the `then` branch, followed by those of the `else` branch.
-pub(super) fn all_actions<'a>(transaction: &Transaction<'a>) -> impl Iterator<Item = Action<'a>> {
-    transaction.actions(true).chain(transaction.actions(false))
+/// Returns the admin who sent a change of users or roles, if the entry shows that.
+fn permission_author(payload: &[u8]) -> Option<&str> {
+    match PermissionChange::decode_entry(payload).ok()? {
+        // The leader accepts this change only from the user that it names.
+        (PermissionChange::Enable { by }, _) => Some(by),
+        (_, author) => author,
+    }
+}
+
+/// Returns the actions of the `then` branch, followed by those of the `else` branch. Without
+/// conditions, the latter never runs: `import` uses it to have an action checked.
+pub(super) fn reachable_actions<'a>(
+    transaction: &Transaction<'a>,
+) -> impl Iterator<Item = Action<'a>> {
+    let has_conditions = transaction.conditions().next().is_some();
+    transaction.actions(true).chain(transaction.actions(false).filter(move |_| has_conditions))
 }
 
 /// Whether the action may have no effect, depending on the state to which it is applied.
@@ -194,7 +218,8 @@ fn may_fail(action: Action<'_>) -> bool {
             | Operation::SetLifetime { .. } => true,
         },
         Action::Nested(transaction) => {
-            transaction.conditions().next().is_some() || all_actions(&transaction).any(may_fail)
+            transaction.conditions().next().is_some()
+                || reachable_actions(&transaction).any(may_fail)
         }
         Action::Get { .. } | Action::Replace { .. } | Action::DeleteRange { .. } => false,
         _ => true,

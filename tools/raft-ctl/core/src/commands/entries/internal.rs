@@ -28,7 +28,7 @@ impl EntryDescription {
                 FeatureLevel::decode(payload).ok().map(describe_feature_level)
             }
             EntryKind::PERMISSIONS => {
-                PermissionChange::decode(payload).ok().map(describe_permissions)
+                PermissionChange::decode_entry(payload).ok().map(|(it, _)| describe_permissions(it))
             }
             EntryKind::CLOCK => ClockOffset::decode(payload).ok().map(describe_clock),
             EntryKind::NOOP => Some(EntryDescription::new(String::new(), json!({}))),
@@ -123,5 +123,7 @@ fn describe_feature_level(level: FeatureLevel<'_>) -> EntryDescription {
 
 fn describe_permissions(change: PermissionChange<'_>) -> EntryDescription {
     let subject = change.subject();
-    EntryDescription::new(subject.unwrap_or_default().to_owned(), json!({ "name": subject }))
+    // The admin who enables permissions is already displayed as the entry's user.
+    let text = subject.filter(|_| !matches!(change, PermissionChange::Enable { .. }));
+    EntryDescription::new(text.unwrap_or_default().to_owned(), json!({ "name": subject }))
 }

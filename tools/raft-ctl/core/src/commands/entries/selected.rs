@@ -88,7 +88,7 @@ impl<'a> SelectedEntry<'a> {
     }
 
     /// Whether only a replay can determine if the entry's writes took effect.
-    pub(super) fn is_outcome_uncertain(&self) -> bool {
+    pub(in crate::commands) fn is_outcome_uncertain(&self) -> bool {
         self.replay_result.is_none()
             && self.duplicate_of.is_none()
             && (self.is_session_closed || self.decoded.is_conditional())
@@ -164,7 +164,10 @@ impl<'a> SelectedEntry<'a> {
             (_, Some(EntryOutcome::Unchanged)) => "UNCHANGED: ".to_owned(),
             _ => String::new(),
         };
-        text += &self.content_text(style.reserve_for(&text));
+        match self.content_text(style.reserve_for(&text)) {
+            content if content.is_empty() => text.truncate(text.trim_end_matches(": ").len()),
+            content => text += &content,
+        }
         if let Some(header) = self.decoded.session() {
             let session = format!("  [{} #{}]", output::quote(header.id.name), header.number);
             if style

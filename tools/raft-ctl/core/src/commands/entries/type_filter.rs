@@ -6,7 +6,7 @@
 
 use raft_state::kv::{Action, Command, Effect, ExecutedCommand};
 
-use super::decoded::{DecodedEntry, EntryBody, KeyWrite, all_actions, display_name};
+use super::decoded::{DecodedEntry, EntryBody, KeyWrite, display_name, reachable_actions};
 use super::flush::{effects_in_runs, is_flush_marker};
 
 /// The type of an executed `FLUSHALL` or `FLUSHDB`.
@@ -54,7 +54,7 @@ fn for_each_action_write<'a>(
         Action::Replace { .. } | Action::PutWithSession { .. } => "put",
         Action::DeleteRange { .. } => "del",
         Action::Nested(transaction) => {
-            all_actions(&transaction)
+            reachable_actions(&transaction)
                 .for_each(|nested| for_each_action_write(nested, types, visit));
             return;
         }

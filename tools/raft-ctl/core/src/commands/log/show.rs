@@ -74,6 +74,9 @@ fn print_text(
         None => "possibly not: the commit index is unknown".to_owned(),
     };
     out.print_line(format!("  committed {committed}"))?;
+    if selected.is_outcome_uncertain() {
+        out.print_line("  outcome   may have failed; `log dump --replay` shows it")?;
+    }
     out.print_line(format!("  date      {date}"))?;
     out.print_line(format!("  log time  {}", output::format_wall_time(entry.time().0)))?;
     out.print_line(format!("  bytes     {}", entry.bytes().len()))?;
