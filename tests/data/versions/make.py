@@ -247,6 +247,9 @@ def keep_reused():
             ctl("put", "large", "-", input="old bytes " * 100_000)
         ctl("put", "large", "small again")
         ctl("snapshot", "trigger")
+    # These entries name their author.
+    for command in ("user enable root", "session open brief --ttl 1h", "session close brief", "user disable"):
+        ctl("--token-file", "token", *command.split())
     ctl("put", "segment", "reused")
     before = settled()
     kill_during_write(node, before)
