@@ -10,7 +10,8 @@ use std::time::Duration;
 use raft_client::{Client, Options};
 use raft_test_cluster::harness::{
     Cluster, ClusterSpec, NO_LOG_RETENTION, ProcessOutput, assert_contains, copy_directory,
-    data_files, find_in_file, flip_file_bit, make_leader, number_after, run, wait_until,
+    data_files, find_in_file, flip_file_bit, make_leader, number_after, raft_command, run,
+    wait_until,
 };
 use serde_json::Value;
 
@@ -139,6 +140,21 @@ fn argument_selects_a_node_and_one_endpoint_finds_the_others() {
     let output = through_node_1(&cluster, "log dump 3");
     assert_contains(&output.stderr, &[&address(&cluster, 3)]);
     output.expect_code(3);
+
+    let (host, port) = cluster.address(3);
+    let config = format!(
+        "[Cluster]\nName = test\nDataDirectory = other\n[Storage]\nMinFreeSpace = 0\n\
+         [Nodes]\nNode3 = C\n[Node.C]\nHost = {host}\nPort = {port}\n"
+    );
+    fs::write(cluster.directory().join("other.ini"), config).unwrap();
+    let mut command = raft_command();
+    command.current_dir(cluster.directory()).args(["-c", "other.ini", "-n", "3"]);
+    let stranger = cluster.launch(command, "stranger");
+    cluster.ctl("-c other.ini wait --leader");
+    let output = through_node_1(&cluster, "log dump 3");
+    assert_contains(&output.stderr, &["another cluster"]);
+    assert_eq!(output.expect_code(6), "");
+    drop(stranger);
 
     // An existing path takes precedence.
     copy_directory(&cluster.data_directory(3), &workstation.join("2"));

@@ -100,15 +100,24 @@ pub(crate) fn locate_node(name: &str, global: &GlobalArgs) -> Result<QueriedNode
         return Err(diagnose::to_cli_error(error, &context));
     }
     cluster.require_reachable()?;
+    let cluster_of = |node: &QueriedNode| node.response.as_ref().ok()?.cluster;
+    let expected_cluster = cluster.nodes.iter().find_map(cluster_of);
     if !cluster.nodes.iter().any(|node| is_wanted(node) && node.response.is_ok()) {
         cluster = ClusterStatus::query_all(&context);
     }
     let names: Vec<String> = cluster.nodes.iter().map(QueriedNode::name).collect();
     let wanted = cluster.nodes.into_iter().filter(is_wanted);
-    wanted.min_by_key(|node| node.response.is_err()).ok_or_else(|| {
+    let node = wanted.min_by_key(|node| node.response.is_err()).ok_or_else(|| {
         CliError::new(ErrorCode::WrongCluster, format!("--endpoints leads to no node {name}"))
             .hint(format!("it leads to {}", names.join(", ")))
-    })
+    })?;
+    // Behind a tunnel, a member's own address may lead to a cluster on this host.
+    if node.response.is_ok() && cluster_of(&node) != expected_cluster {
+        let address = &node.endpoint.address;
+        let message = format!("the address of node {name}, {address}, leads to another cluster");
+        return Err(CliError::new(ErrorCode::WrongCluster, message));
+    }
+    Ok(node)
 }
 
 /// Returns the directory that a `DIR|NODE` argument names, or else that of `--node`. This is for

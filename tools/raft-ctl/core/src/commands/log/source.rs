@@ -13,6 +13,7 @@ use super::files::LogFiles;
 use super::remote::RemoteLog;
 use crate::commands::entries::{EntryFilter, NodeEntry};
 use crate::context::{Context, load_config};
+use crate::diagnose;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::node_directory::{
@@ -98,7 +99,13 @@ impl LogSource {
     fn connect(global: &GlobalArgs) -> Result<LogSource, CliError> {
         let global = match &global.node {
             Some(name) if !global.endpoints.is_empty() => {
-                select_address(locate_node(name, global)?.endpoint.address.to_string(), global)
+                let node = locate_node(name, global)?;
+                let located = select_address(node.endpoint.address.to_string(), global);
+                // Another node may have taken that address, and would accept a nameless request.
+                if let Err(error) = &node.response {
+                    return Err(diagnose::to_cli_error(error, &Context::new(located)?));
+                }
+                located
             }
             _ => global.clone(),
         };
