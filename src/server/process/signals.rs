@@ -69,11 +69,6 @@ enum SignalSource {
 }
 
 impl Signals {
-    /// Whether the process belongs to the node, and not to an embedding application.
-    pub(super) const fn owns_process(&self) -> bool {
-        matches!(self.source, SignalSource::Process(_))
-    }
-
     /// Installs the signal handlers. Call this before any slow work, such as loading a
     /// configuration whose host names must be resolved.
     ///

@@ -82,12 +82,16 @@ mod tests {
 
     #[test]
     fn growth_ends_the_backoff_only_if_passes_help_or_the_limit_is_near() {
-        for (usages, expected) in [([2000, 2200], false), ([1500, 2200], true), ([2000, 2900], true)] {
+        for (usages, expected) in
+            [([2000, 2200], false), ([1500, 2200], true), ([2000, 2900], true)]
+        {
             let mut schedule = DefragSchedule::default();
             schedule.record_usage(Time::ZERO, 2000, 1000, 3200);
             assert!(schedule.is_in_pass);
             (schedule.is_in_pass, schedule.next_pass_at) = (false, Time::ZERO + BACKOFF);
-            usages.into_iter().for_each(|usage| schedule.record_usage(Time::ZERO, usage, 1000, 3200));
+            usages
+                .into_iter()
+                .for_each(|usage| schedule.record_usage(Time::ZERO, usage, 1000, 3200));
             assert_eq!(schedule.is_in_pass, expected, "{usages:?}");
         }
     }

@@ -141,8 +141,10 @@ fn cluster_load(nodes: &[NodeCounters<'_>], status: &StatusReply) -> Option<Clus
     let overloaded = leader.after.get("overloaded").map(String::as_str);
     let request_count = total(["reads", "writes"]).max(1.0);
     // Stale reads are spread over the nodes. The others only answer the benchmark's observer.
-    let serving = nodes.iter().filter(|it| it.increase("reads").unwrap_or(0.0) > request_count / 10.0);
-    let voter_loops = nodes.iter().filter(|it| voters.contains(&it.node)).filter_map(NodeCounters::event_loop);
+    let serving =
+        nodes.iter().filter(|it| it.increase("reads").unwrap_or(0.0) > request_count / 10.0);
+    let voter_loops =
+        nodes.iter().filter(|it| voters.contains(&it.node)).filter_map(NodeCounters::event_loop);
     let needed = [leader.event_loop()?, slowest_of_quorum(voter_loops, voters.len(), demand)];
     Some(ClusterLoad {
         leader: leader.node.number(),
@@ -150,8 +152,7 @@ fn cluster_load(nodes: &[NodeCounters<'_>], status: &StatusReply) -> Option<Clus
             .max_by(|a, b| demand(a).total_cmp(&demand(b)))?,
         disk: slowest_of_quorum(disks, voters.len(), |disk| disk.sync_time),
         heartbeat: slowest_of_quorum(heartbeats, voters.len(), |trip| trip.loaded),
-        request_time: total(["read_seconds", "write_seconds"])
-            / request_count,
+        request_time: total(["read_seconds", "write_seconds"]) / request_count,
         overloaded: OverloadedResource::ALL
             .iter()
             .copied()

@@ -93,9 +93,9 @@ impl<'a> ConnectionPool<'a> {
 
     /// Opens all connections. Those that keep failing are left to the run, which counts their errors.
     pub(super) fn open_all(&mut self, should_stop: impl Fn() -> bool) -> Result<(), ConnectError> {
-        let is_awaited =
-            |it: &BenchConnection| {
-            !it.is_ready() && (it.failure_count < MAX_FAILURES_AT_LIMIT || it.suspected_limit().is_some())
+        let is_awaited = |it: &BenchConnection| {
+            !it.is_ready()
+                && (it.failure_count < MAX_FAILURES_AT_LIMIT || it.suspected_limit().is_some())
         };
         let mut events = Events::with_capacity(MAX_HANDSHAKES);
         let mut progress_at = Instant::now();

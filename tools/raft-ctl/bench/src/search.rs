@@ -56,7 +56,12 @@ pub(super) enum StepVerdict {
 
 impl RateSearch {
     pub(super) fn new(max_p99: Duration) -> RateSearch {
-        RateSearch { max_p99_us: max_p99.as_micros() as f64, rate: None, steps: Vec::new(), bottleneck: None }
+        RateSearch {
+            max_p99_us: max_p99.as_micros() as f64,
+            rate: None,
+            steps: Vec::new(),
+            bottleneck: None,
+        }
     }
 
     /// Runs the search, and calls `on_step` after each rate. Returns the measurement of the best

@@ -28,6 +28,7 @@ pub(crate) fn run(args: &TopArgs, context: &Context, out: &mut Output) -> Result
         print_load(
             &ClusterLoad::between(Some(&previous), &ClusterSample::collect(context)),
             usize::MAX,
+            context,
             out,
         )?;
         return Ok(Exit::Success);
@@ -49,7 +50,7 @@ pub(crate) fn run(args: &TopArgs, context: &Context, out: &mut Output) -> Result
         } else if previous.is_some() && !out.is_json() {
             out.print_line("")?;
         }
-        print_load(&load, max_rows, out)?;
+        print_load(&load, max_rows, context, out)?;
         previous = Some(sample);
         let remaining = REFRESH_INTERVAL.saturating_sub(start.elapsed());
         match &mut terminal {
@@ -64,11 +65,16 @@ pub(crate) fn run(args: &TopArgs, context: &Context, out: &mut Output) -> Result
     }
 }
 
-fn print_load(load: &ClusterLoad<'_>, max_rows: usize, out: &mut Output) -> Result<(), CliError> {
+fn print_load(
+    load: &ClusterLoad<'_>,
+    max_rows: usize,
+    context: &Context,
+    out: &mut Output,
+) -> Result<(), CliError> {
     if out.is_json() {
         return out.print_json(load);
     }
-    screen::render(load, out.width(), max_rows)
+    screen::render(load, out.width(), max_rows, &context.command_prefix())
         .into_iter()
         .try_for_each(|line| out.print_line(line))
 }

@@ -28,9 +28,14 @@ const OPTIONAL_COLUMNS: &[&str] =
     &["LABEL", "CPU", "SYNC", "CLIENTS", "BEHIND", "MEMORY", "REQUESTS", "USER", "OUT/S", "IN/S"];
 
 /// Renders at most `max_rows` lines.
-pub(super) fn render(load: &ClusterLoad<'_>, width: usize, max_rows: usize) -> Vec<String> {
+pub(super) fn render(
+    load: &ClusterLoad<'_>,
+    width: usize,
+    max_rows: usize,
+    raft_ctl: &str,
+) -> Vec<String> {
     let cluster = &load.sample.status;
-    let issues = health::cluster_issues(cluster);
+    let issues = health::cluster_issues(cluster, raft_ctl);
     let commit_rate = load.commits_per_second;
     let mut lines = status::heading_lines(cluster, commit_rate, None, issues.is_empty(), width);
     let mut table = Table::new(NODE_COLUMNS);
