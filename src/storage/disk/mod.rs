@@ -171,12 +171,8 @@ pub trait MappedRegion: fmt::Debug + Send + 'static {
     fn sync(&self, offset: usize, length: usize) -> io::Result<()>;
 }
 
-/// Like [`DiskFile::write_through`], but by way of the page cache, and makes the file durable.
-pub(super) fn write_and_evict(
-    file: &(impl DiskFile + ?Sized),
-    offset: u64,
-    bytes: &[u8],
-) -> io::Result<()> {
+/// [`DiskFile::write_through`] by way of the page cache.
+fn write_and_evict(file: &(impl DiskFile + ?Sized), offset: u64, bytes: &[u8]) -> io::Result<()> {
     file.write_at(offset, bytes)?;
     file.sync()?;
     file.drop_cache()

@@ -11,7 +11,6 @@ use super::reader::{SnapshotFile, SnapshotReader};
 use super::{SnapshotFileError, SnapshotSource};
 use crate::directory::layout::DirectoryLayout;
 use crate::disk::durable::sync_parent;
-use crate::disk::write_and_evict;
 use crate::threads::shared::SharedStorage;
 use crate::{AccessMode, Disk, DiskFile, StorageError};
 
@@ -88,7 +87,7 @@ impl<D: Disk> SnapshotBuilder<D> {
             encoder,
             buffer: header_bytes,
         };
-        let result = builder.flush(shared, false);
+        let result = builder.flush(shared);
         builder.abort_if_no_space(shared, result)?;
         Ok(builder)
     }
@@ -169,7 +168,12 @@ impl<D: Disk> SnapshotBuilder<D> {
             self.check_source()?;
             self.encoder.encode_footer(&mut self.buffer);
         }
-        self.flush(shared, is_finished)?;
+        self.flush(shared)?;
+        if is_finished {
+            let map_error =
+                StorageError::disk_or_no_space("sync", &self.temp_path, self.written_bytes);
+            self.file.sync().map_err(map_error)?;
+        }
         Ok(is_finished)
     }
 
@@ -187,16 +191,14 @@ impl<D: Disk> SnapshotBuilder<D> {
 
     /// Writes the buffer to the device. From the page cache, it would get there in one long burst,
     /// which the log would have to wait for. The verification must read from the device, too.
-    /// The last write also makes the file durable.
-    fn flush(&mut self, shared: &SharedStorage<D>, is_last: bool) -> Result<(), StorageError> {
+    fn flush(&mut self, shared: &SharedStorage<D>) -> Result<(), StorageError> {
         let bytes = self.buffer.len() as u64;
         if bytes == 0 {
             return Ok(());
         }
         shared.check_space(&shared.layout.snapshots, bytes)?;
         let map_error = StorageError::disk_or_no_space("write", &self.temp_path, bytes);
-        let write = if is_last { write_and_evict } else { D::File::write_through };
-        write(&self.file, self.written_bytes, &self.buffer).map_err(map_error)?;
+        self.file.write_through(self.written_bytes, &self.buffer).map_err(map_error)?;
         self.written_bytes += bytes;
         self.buffer.clear();
         Ok(())
