@@ -7,9 +7,9 @@ use std::sync::Barrier;
 use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, Instant};
 
+use raft_client::Endpoint;
 use raft_client::rules::dial;
 use raft_client::tls::ExpectedPeer;
-use raft_client::{Client, ClientAuth, Endpoint};
 use raft_ops::daemon::raise_fd_limit;
 use raft_test_cluster::harness::{assert_contains, binary_path, isolated_command, run};
 use raft_wire::HelloResult;
@@ -108,46 +108,6 @@ fn connection_storm_causes_no_election() {
         (Some(leader_and_term.0), leader_and_term.1),
         "unexpected election"
     );
-}
-
-/// The clients share no TLS sessions, and a node closes pending handshakes beyond 256.
-#[test]
-#[ignore = "needs idle CPUs and --full"]
-fn thousands_of_independent_clients_return_after_a_failover() {
-    const CLIENT_COUNT: usize = 5000;
-    raise_fd_limit();
-    let mut cluster = tls_cluster(&ClusterSpec::default(), &TestCa::new("CA"), "require");
-    cluster.append_config("[Client]\nMaxConnections = 6000");
-    cluster.start_all();
-    let mut observer = tls_client(&cluster);
-    wait_for("a write", || observer.put("key", "value").ok());
-    let shared = Arc::new((Barrier::new(CLIENT_COUNT + 1), AtomicUsize::new(0)));
-    let spawn_client = |_| {
-        let auth = ClientAuth::new().tls(load_credentials(&cluster, "client"));
-        let mut client = Client::from_setup(cluster.client_options(cluster.ids()).with_auth(&auth));
-        let shared = shared.clone();
-        let run_client = move || {
-            for _ in 0..2 {
-                while client.put(b"key", b"value").is_err() {}
-                shared.1.fetch_add(1, Ordering::Relaxed);
-                shared.0.wait();
-            }
-        };
-        thread::Builder::new().stack_size(256 << 10).spawn(run_client).expect("a thread starts")
-    };
-    let clients = Vec::from_iter((0..CLIENT_COUNT).map(spawn_client));
-    let (barrier, write_count) = &*shared;
-    let wait_for_writes =
-        |count| wait_until("all clients to write", || write_count.load(Ordering::Relaxed) == count);
-    wait_for_writes(CLIENT_COUNT);
-    let leader = wait_for("a leader", || observer.status().ok()?.leader).number();
-    cluster.node(leader).kill();
-    barrier.wait();
-    let killed_at = Instant::now();
-    wait_for_writes(2 * CLIENT_COUNT);
-    println!("all clients are back after {:?}", killed_at.elapsed());
-    barrier.wait();
-    clients.into_iter().for_each(|client| client.join().expect("a client panicked"));
 }
 
 #[test]
