@@ -188,11 +188,10 @@ impl NodeCounters<'_> {
     }
 
     fn event_loop(&self) -> Option<LoopLoad> {
-        Some(LoopLoad {
-            node: self.node.number(),
-            busy_share: self.share("loop_cpu_seconds")?,
-            wait_share: self.share("loop_wait_seconds")?,
-        })
+        let busy_share = self.share("loop_cpu_seconds")?;
+        // The counters include the requests that were still in flight at the end.
+        let wait_share = self.share("loop_wait_seconds")?.min(1.0 - busy_share);
+        Some(LoopLoad { node: self.node.number(), busy_share, wait_share })
     }
 
     fn disk(&self) -> Option<DiskLoad> {

@@ -174,8 +174,8 @@ impl GeneratorStats {
         if max_queue_wait > (p99 / 2).max(max_stall * 2).max(MIN_DELAY) {
             warnings.push(format!(
                 "requests waited up to {} in the load generator for a free connection, which \
-                 counts as latency: --clients x --depth is too low, connections were still \
-                 opening, or the cluster didn't keep up",
+                 counts as latency: --clients x --depth is too low, connections were \
+                 reopening, or the cluster didn't keep up",
                 format_duration(max_queue_wait)
             ));
         }
