@@ -85,10 +85,11 @@ pub(super) fn render_svg(reports: &[BenchReport]) -> String {
     let tick_count = (peak / tick).ceil();
     let x = |rate: f64| LEFT + rate / (tick * tick_count) * (RIGHT - LEFT);
 
-    let subtitle = format!("p99 solid, p50 dashed; {}", reports[0].format_conditions());
+    let subtitle = reports[0].format_conditions();
     let mut svg = plot::start_svg("Latency by throughput", &format_title(&reports[0]), &subtitle);
     let ticks = (0..=tick_count as u32).map(|step| f64::from(step) * tick);
-    plot::draw_grid(&mut svg, &axis, ticks.map(|rate| (x(rate), format_rounded(rate))), "ops/s");
+    let ticks = ticks.map(|rate| (x(rate), format_rounded(rate)));
+    plot::draw_grid(&mut svg, &axis, ticks, "ops/s (p99 solid, p50 dashed)");
     let has_rates = reports.iter().any(|report| report.rate != reports[0].rate);
     let groups = Vec::from_iter(reports.chunk_by(|a, b| !has_rates || a.clients == b.clients));
     for (series, group) in groups.iter().enumerate() {

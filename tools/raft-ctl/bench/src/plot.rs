@@ -15,7 +15,7 @@ const HEIGHT: f64 = 440.0;
 
 /// The edges of the plot area.
 pub(super) const LEFT: f64 = 76.0;
-pub(super) const RIGHT: f64 = WIDTH - 24.0;
+pub(super) const RIGHT: f64 = WIDTH - 36.0;
 const TOP: f64 = 84.0;
 const BOTTOM: f64 = HEIGHT - 52.0;
 
