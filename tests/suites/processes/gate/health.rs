@@ -186,7 +186,11 @@ fn gate_names_the_leader_that_neither_it_nor_its_node_reaches() {
         assert_eq!(error.code(), Some("LOADING"), "{error}");
         assert_contains(&error.to_string(), &explanation);
     }
-    assert_contains(&cluster.try_ctl("put a b --timeout 2s").stderr, &explanation[1..]);
+    // If a retry is in flight at the deadline, raft-ctl reports an unknown outcome instead.
+    let rejection = wait_for("a put without effect", || {
+        Some(cluster.try_ctl("put a b --timeout 2s")).filter(|output| output.code != 5)
+    });
+    assert_contains(&rejection.stderr, &explanation[1..]);
 
     let mut etcd = EtcdClient::connect(&gate);
     let response = etcd.call("kv/put", r#"{"key":"YQ=="}"#);
