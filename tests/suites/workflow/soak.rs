@@ -87,7 +87,7 @@ fn soak_runs_each_job_once_per_commit_with_fresh_seeds() {
     let checkout = soak_checkout();
     let summary = checkout.run_expecting("tools/checks/soak", EXIT_PASSED);
     for (kind, passed_count) in
-        [("seeds", 20), ("scope", 3), ("tests", 6), ("fuzz", 1), ("platform", 4), ("bug", 2)]
+        [("seeds", 20), ("scope", 3), ("tests", 7), ("fuzz", 1), ("platform", 4), ("bug", 2)]
     {
         // The columns are: kind, passed, failed, missing.
         assert_contains(&summary, &format!("\n{kind:8} {passed_count:6}       0        0 "));

@@ -14,5 +14,5 @@ fn web_ui_works_in_chromium() {
     let report =
         run(nodejs.env("PROGRAMS", ctl_binary.parent().expect("the path should have a parent")))
             .expect_code(0);
-    assert_contains(&report, &["# pass 7\n", "# fail 0\n"]);
+    assert_contains(&report, &["# pass 8\n", "# fail 0\n"]);
 }
