@@ -237,14 +237,13 @@ impl EventLoop {
         while let Ok(report) = self.resources.reports.try_recv() {
             self.server.handle_report(report)?;
         }
-        let max_memory = self.server.max_memory();
-        if let Some(used_bytes) = self.resources.memory_sampler.sample(self.server.now, max_memory)
-        {
+        let sampler = &mut self.resources.memory_sampler;
+        if let Some(used_bytes) = sampler.sample(self.server.now, self.server.max_memory()) {
             self.server.record_memory_usage(used_bytes);
             if self.resources.signals.owns_process()
                 && self.server.driver().is_some_and(Driver::is_defragmenting)
             {
-                self.resources.memory_sampler.disable_huge_pages();
+                sampler.disable_huge_pages();
             }
         }
         if self.server.is_link_check_due() {
