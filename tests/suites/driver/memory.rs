@@ -287,16 +287,32 @@ fn defragmentation_starts_early_for_large_excess_and_skips_backoff_if_excess_gro
     }
 }
 
+/// Deletions have left gaps since the last pass, but new data has used as many as it removed.
+#[test]
+fn defragmentation_skips_backoff_if_process_grows_near_limit_with_constant_excess() {
+    let spec = ClusterSpec { node_count: 1, ..spec_with_memory(32 << 20) };
+    let (mut cluster, _) = Cluster::start_and_elect(spec);
+    let mut has_started_pass = |index| {
+        assert_eq!(put_large(&mut cluster, 1, index), "done");
+        let driver = &mut cluster.node(1).driver;
+        driver.record_memory_usage(driver.estimated_memory() + (5 << 20));
+        driver.is_defragmenting()
+    };
+    let pass_count = (0..70).filter(|index| has_started_pass(*index)).count();
+    // The process grows by 5 MiB, which is five times the margin.
+    assert!((4..=7).contains(&pass_count), "{pass_count}");
+}
+
 /// Puts a large value, and returns the outcome.
 fn put_large(cluster: &mut Cluster, leader: u16, index: u32) -> String {
     cluster.write(leader, &format!("k{index}"), &"v".repeat(VALUE_LEN))
 }
 
-/// A cluster whose leader holds 32 large values and has started a snapshot, with its file thread
-/// stalled. Also returns the leader and the id of the snapshot request.
-fn cluster_with_stalled_snapshot() -> (Cluster, u16, u64) {
+/// A cluster whose leader holds `value_count` large values and has started a snapshot, with its file
+/// thread stalled. Also returns the leader and the id of the snapshot request.
+fn cluster_with_stalled_snapshot(value_count: u32) -> (Cluster, u16, u64) {
     let (mut cluster, leader) = Cluster::start_and_elect(spec_with_memory(SMALL_MEMORY_LIMIT));
-    for index in 0..32 {
+    for index in 0..value_count {
         assert_eq!(put_large(&mut cluster, leader, index), "done");
     }
     cluster.stalled_file_threads.insert(leader);
@@ -307,7 +323,7 @@ fn cluster_with_stalled_snapshot() -> (Cluster, u16, u64) {
 
 #[test]
 fn values_overwritten_during_snapshot_count_twice() {
-    let (mut cluster, leader, snapshot_request) = cluster_with_stalled_snapshot();
+    let (mut cluster, leader, snapshot_request) = cluster_with_stalled_snapshot(32);
     let first_rejected = (0..32).find(|index| put_large(&mut cluster, leader, *index) == "busy");
     assert!(first_rejected.is_some_and(|index| index > 10), "{first_rejected:?}");
     // A write that needs no memory doesn't overtake the retry, which may come within a second.
@@ -327,8 +343,21 @@ fn values_overwritten_during_snapshot_count_twice() {
 }
 
 #[test]
+fn values_deleted_during_snapshot_count_until_it_is_written() {
+    let (mut cluster, leader, snapshot_request) = cluster_with_stalled_snapshot(48);
+    (0..48).for_each(|index| delete(&mut cluster, leader, &format!("k{index}")));
+    let added_count = (0..48).find(|index| put_large(&mut cluster, leader, 100 + index) == "busy");
+    // The node has room for about 50 values, and the estimate adds a quarter only to the new ones.
+    assert!(added_count.is_some_and(|count| (5..18).contains(&count)), "{added_count:?}");
+    cluster.stalled_file_threads.clear();
+    cluster.wait_for_reply(snapshot_request);
+    cluster.run_ms(1000);
+    (0..48).for_each(|index| assert_eq!(put_large(&mut cluster, leader, 100 + index), "done"));
+}
+
+#[test]
 fn repeated_overwrites_of_one_key_during_snapshot_are_accepted() {
-    let (mut cluster, leader, _) = cluster_with_stalled_snapshot();
+    let (mut cluster, leader, _) = cluster_with_stalled_snapshot(32);
     let used_bytes = cluster.node(leader).driver.estimated_memory();
     for _ in 0..30 {
         cluster.node(leader).driver.record_memory_usage(used_bytes);

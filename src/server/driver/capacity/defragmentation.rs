@@ -33,7 +33,9 @@ pub(super) struct DefragSchedule {
     /// The excess when the last pass started, and the lowest since then.
     initial_excess: u64,
     min_excess: u64,
-    /// The earliest time for the next pass, unless the excess grows again.
+    /// The lowest usage since the last pass ended.
+    min_usage: u64,
+    /// The earliest time for the next pass, unless the excess or the process grows again.
     next_pass_at: Time,
     /// The number of consecutive passes without a lasting effect.
     ineffective_passes: u32,
@@ -46,17 +48,23 @@ impl DefragSchedule {
         self.room = limit.saturating_sub(usage);
         self.margin = limit / MARGIN_DIVISOR;
         self.min_excess = self.min_excess.min(excess);
+        self.min_usage = if self.is_in_pass { usage } else { self.min_usage.min(usage) };
         // If a pass hasn't helped, the excess may be something else that grows, such as a log in
-        // memory. Only near the limit is another pass worth trying at once.
+        // memory. Only near the limit is another pass worth trying at once. There, any growth is
+        // reason enough: deletions during and after a pass can make a useful one look useless.
         let has_helped = self.min_excess + self.margin / 2 < self.initial_excess;
-        let has_returned = excess > self.min_excess + self.margin
-            && (has_helped || self.room < limit / NEAR_LIMIT_DIVISOR);
+        let has_excess_grown = excess > self.min_excess + self.margin;
+        let is_retry_due = if self.room < limit / NEAR_LIMIT_DIVISOR {
+            has_excess_grown || usage > self.min_usage + self.margin
+        } else {
+            has_excess_grown && has_helped
+        };
         // A large excess is removed early, because writes continue during the pass.
         if excess <= self.margin.max(self.room / 2) {
             self.ineffective_passes = 0;
-        } else if !self.is_in_pass && (self.next_pass_at <= now || has_returned) {
+        } else if !self.is_in_pass && (self.next_pass_at <= now || is_retry_due) {
             self.is_in_pass = true;
-            (self.initial_excess, self.min_excess) = (excess, excess);
+            (self.initial_excess, self.min_excess, self.min_usage) = (excess, excess, usage);
         }
     }
 

@@ -396,8 +396,7 @@ impl CapacityTracker {
                 let usage = self.memory.process_usage.unwrap_or(u64::MAX);
                 let copied =
                     copied.min(usage.saturating_sub(self.estimated_memory(consensus, replica)));
-                let data_bytes = replica.machine().usage().bytes;
-                copied.min(data_bytes).saturating_sub(data_bytes / COPY_TOLERANCE_DIVISOR)
+                copied.saturating_sub(replica.machine().usage().bytes / COPY_TOLERANCE_DIVISOR)
             }
             None => 0,
         };

@@ -22,12 +22,14 @@ const COPIED_BYTES_PER_CHANGE: u64 = 2048;
 /// one collection, where they share pages.
 const MAX_COUNTED_CHANGES: usize = 2048;
 
-/// An estimate of the bytes that copy-on-write would have copied if a snapshot or scan had always
-/// retained an earlier state.
+/// An estimate of the bytes that copy-on-write would have copied, or couldn't have freed, if a
+/// snapshot or scan had always retained an earlier state.
 #[derive(Debug, Default)]
 pub(super) struct CopyEstimate {
     /// The total for all finished batches.
     bytes: u64,
+    /// The size of the data after the last batch.
+    data_bytes: u64,
 }
 
 impl Replica {
@@ -120,7 +122,10 @@ impl Replica {
         let changes = run.entries.iter().map(|entry| entry.steps.saturating_sub(1));
         let change_count: usize = changes.map(|count| count.clamp(1, MAX_COUNTED_CHANGES)).sum();
         let copied_bytes = batch.bytes_len() as u64 + change_count as u64 * COPIED_BYTES_PER_CHANGE;
-        self.copy_estimate.bytes += copied_bytes;
+        let data_bytes = self.machine.usage().bytes;
+        let deleted_bytes = self.copy_estimate.data_bytes.saturating_sub(data_bytes);
+        let bytes = self.copy_estimate.bytes + copied_bytes + deleted_bytes;
+        self.copy_estimate = CopyEstimate { bytes, data_bytes };
         copied_bytes
     }
 

@@ -62,6 +62,7 @@ impl SnapshotManager {
             return;
         }
         self.copied_bytes_at_start = replica.copied_bytes();
+        self.data_bytes_at_start = replica.machine().usage().bytes;
         let configuration = consensus.raft().configuration_as_of(last.index);
         let (index, configuration) =
             configuration.expect("the core keeps the configuration as of every applied entry");
@@ -187,10 +188,10 @@ impl SnapshotManager {
         self.schedule.is_in_progress() && self.pending.is_none()
     }
 
-    /// An estimate of the bytes that writes have copied during the snapshot in progress, if there
-    /// is one.
+    /// An estimate of the bytes that only the snapshot in progress retains, if there is one.
     pub(crate) fn copied_bytes(&self, replica: &Replica) -> Option<u64> {
-        self.schedule.is_in_progress().then(|| replica.copied_bytes() - self.copied_bytes_at_start)
+        let copied_bytes = || replica.copied_bytes() - self.copied_bytes_at_start;
+        self.schedule.is_in_progress().then(|| copied_bytes().min(self.data_bytes_at_start))
     }
 
     pub(crate) fn record_copies(&mut self, bytes: u64) {
