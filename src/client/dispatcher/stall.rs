@@ -208,8 +208,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     /// Makes the next node selection choose `leader`, overriding any retry target.
     fn prefer_leader(&mut self, leader: &LeaderInfo) {
         self.retry_target = None;
-        // The finder tries the last successful endpoint first.
-        self.finder.on_success(&leader.endpoint);
+        self.finder.prefer(&leader.endpoint);
     }
 
     /// Pings the node if it may be processing a long-running request. Without a pong to show that

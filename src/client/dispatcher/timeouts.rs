@@ -24,6 +24,9 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     pub fn handle_timeout(&mut self, now: Time) {
         match self.state {
             DispatchState::Connecting { until } if until <= now => {
+                if self.connection.as_ref().is_some_and(|connection| connection.is_handshaking()) {
+                    self.finder.on_slow_handshake();
+                }
                 self.on_connect_failed(&ConnectError::timed_out())
             }
             DispatchState::Backoff { until } if until <= now => {

@@ -19,14 +19,11 @@ use super::rejection::{
     should_retry_same_node,
 };
 use crate::connection::{ConnectError, ConnectionLostError};
-use crate::routing::leader_finder::{FinderStep, LeaderFinder};
+use crate::routing::leader_finder::{CONNECT_TIMEOUT, FinderStep, LeaderFinder};
 use crate::session::reopen::SessionDependency;
 use crate::{
     Attempt, AttemptResult, ClientError, Endpoint, Options, RejectionReason, UnknownOutcomeReason,
 };
-
-/// The connect timeout that applies while there are other nodes to try.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The minimum time that a node gets to respond when failover is possible.
 const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -203,8 +200,11 @@ impl RequestTracker {
         }
         match finder.next_step() {
             FinderStep::Try(endpoint) => {
-                let connect_timeout =
-                    if self.is_single_attempt { remaining } else { remaining.min(CONNECT_TIMEOUT) };
+                let connect_timeout = if self.is_single_attempt {
+                    remaining
+                } else {
+                    remaining.min(finder.next_connect_timeout())
+                };
                 Some(CallAction::Connect { endpoint, until: now + connect_timeout })
             }
             // All nodes were tried, and waiting won't bring back compacted changes.

@@ -44,7 +44,11 @@ impl Backoff {
             BackoffGrowth::Double => self.limit * 2,
         };
         self.limit = next_limit.min(MAX_BACKOFF);
+        half + self.random_up_to(half)
+    }
+
+    pub(crate) fn random_up_to(&mut self, max: Duration) -> Duration {
         let [random_byte, ..] = self.jitter.next_u64().to_be_bytes();
-        half + half * u32::from(random_byte) / u32::from(u8::MAX)
+        max * u32::from(random_byte) / u32::from(u8::MAX)
     }
 }

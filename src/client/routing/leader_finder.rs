@@ -13,6 +13,12 @@ use crate::Endpoint;
 /// one.
 const REBALANCE_AFTER_RESPONSES: u32 = 1 << 16;
 
+/// The connect timeout that applies while there are other nodes to try.
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The most that a client adds to that timeout after a slow TLS handshake.
+const MAX_EXTRA_CONNECT_TIME: Duration = Duration::from_secs(3);
+
 /// Chooses the node that a client tries next.
 ///
 /// Until a node responds successfully, a leader hint is followed only once per term. This prevents
@@ -40,6 +46,8 @@ pub struct LeaderFinder {
     /// The number of consecutive responses that any node could have served, since the last
     /// rebalance.
     any_node_streak: u32,
+    /// Whether a TLS handshake has timed out since the last success.
+    has_seen_slow_handshake: bool,
     backoff: Backoff,
 }
 
@@ -77,6 +85,7 @@ impl LeaderFinder {
             hint_term: None,
             attempts_in_round: 0,
             any_node_streak: 0,
+            has_seen_slow_handshake: false,
             backoff: Backoff::new(seed),
         }
     }
@@ -99,6 +108,22 @@ impl LeaderFinder {
         self.cursor = (self.cursor + self.stride) % self.endpoints.len();
         self.attempts_in_round += 1;
         FinderStep::Try(endpoint)
+    }
+
+    /// How long the next attempt may take to connect.
+    ///
+    /// When thousands of clients reconnect, a node serves their handshakes in order. If all had the
+    /// same timeout, it would only ever serve those that are about to give up.
+    pub(crate) fn next_connect_timeout(&mut self) -> Duration {
+        if !self.has_seen_slow_handshake {
+            return CONNECT_TIMEOUT;
+        }
+        CONNECT_TIMEOUT + self.backoff.random_up_to(MAX_EXTRA_CONNECT_TIME)
+    }
+
+    /// Records that a node's host accepted a connection, but the TLS handshake timed out.
+    pub(crate) const fn on_slow_handshake(&mut self) {
+        self.has_seen_slow_handshake = true;
     }
 
     /// Records that the node isn't the leader, along with its leader hint, if any.
@@ -129,6 +154,12 @@ impl LeaderFinder {
 
     /// Records a successful response from `endpoint`, which stays the first choice.
     pub(crate) fn on_success(&mut self, endpoint: &Endpoint) {
+        self.has_seen_slow_handshake = false;
+        self.prefer(endpoint);
+    }
+
+    /// Starts a new search at `endpoint`.
+    pub(crate) fn prefer(&mut self, endpoint: &Endpoint) {
         self.any_node_streak = 0;
         if self.preferred.as_ref() != Some(endpoint) {
             self.preferred = Some(endpoint.clone());
