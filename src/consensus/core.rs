@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use raft_model::events::RoleChangeReason;
 use raft_model::{
-    Boot, Configuration, EntryHeader, EntryKind, Index, IndexRange, InitialState, LogId, LogTime,
-    Member, Term, Time,
+    Boot, ConfigurationEntry, EntryHeader, EntryKind, Index, IndexRange, InitialState, LogId,
+    LogTime, Member, Term, Time,
 };
 
 use super::abstention::DeferredVoteRequests;
@@ -233,8 +233,8 @@ impl Raft {
             Input::FillVacancy { token, member, address } => {
                 self.fill_vacancy(token, member, address)
             }
-            Input::ChangeMembership { token, expected_index, members } => {
-                self.change_membership(token, expected_index, members);
+            Input::ChangeMembership { token, expected_index, members, author } => {
+                self.change_membership(token, expected_index, members, author);
             }
             Input::Campaign => self.maybe_campaign(RoleChangeReason::CampaignRequested),
             Input::Abstain(true) => self.start_abstaining(),
@@ -397,7 +397,7 @@ impl Raft {
         token: Option<RequestToken>,
         kind: EntryKind,
         bytes: u64,
-        configuration: Option<Box<Configuration>>,
+        configuration: Option<Box<ConfigurationEntry>>,
     ) -> Index {
         let term = self.durability.current_term();
         let index = self.log.push(term, bytes);

@@ -6,8 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_model::events::RoleChangeReason;
 use raft_model::{
-    Batch, Boot, Configuration, EntryHeader, EntryKind, HardState, Index, IndexRange, LogId,
-    LogTime, Member, MemberInfo, Message, NodeId, SnapshotId, Term, Time, WriteSeq,
+    Batch, Boot, Configuration, ConfigurationEntry, EntryHeader, EntryKind, HardState, Index,
+    IndexRange, LogId, LogTime, Member, MemberInfo, Message, NodeId, SnapshotId, Term, Time,
+    WriteSeq,
 };
 
 use super::event::Event;
@@ -152,6 +153,8 @@ pub enum Input {
         /// [`Learner`](raft_model::MemberRole::Learner). New voters start as learners and are
         /// promoted once all of them have caught up.
         members: Vec<MemberInfo>,
+        /// The user that the change's first entry names.
+        author: Option<String>,
     },
     /// Record the incarnation of an initial member that was absent at bootstrap and has now
     /// connected. The core responds with [`Output::Proposed`] or [`Output::Rejected`].
@@ -249,7 +252,7 @@ pub enum Output {
         /// Kind, id and log time of the entry.
         header: EntryHeader,
         /// The new configuration, if this is a configuration entry. Its encoding is the payload.
-        configuration: Option<Box<Configuration>>,
+        configuration: Option<Box<ConfigurationEntry>>,
     },
     /// The request `token` was rejected and will never take effect.
     Rejected { token: RequestToken, reason: RaftError },

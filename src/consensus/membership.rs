@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use raft_model::{
-    Bootstrap, ByteReader, Configuration, DecodeError, EntryKind, EntryRef, Index, Member,
+    Bootstrap, Configuration, ConfigurationEntry, DecodeError, EntryKind, EntryRef, Index, Member,
     MemberInfo,
 };
 
@@ -130,10 +130,7 @@ pub(super) fn decode_configuration(
     match entry.kind() {
         EntryKind::BOOTSTRAP => Ok(Some(Bootstrap::decode(entry.payload())?.configuration)),
         EntryKind::CONFIGURATION => {
-            let mut reader = ByteReader::new(entry.payload());
-            let configuration = Configuration::decode(&mut reader)?;
-            reader.finish()?;
-            Ok(Some(configuration))
+            Ok(Some(ConfigurationEntry::decode(entry.payload())?.configuration))
         }
         _ => Ok(None),
     }
@@ -227,7 +224,7 @@ impl Raft {
             MemberInfo { incarnation, address, ..*info }
         });
         let next = current.transition_to(members.collect());
-        self.append_configuration(Some(token), next);
+        self.append_configuration(Some(token), next, None);
     }
 
     fn fill_vacancy_error(&self, member: Member) -> Option<RaftError> {

@@ -14,8 +14,8 @@
 
 use raft_model::events::RoleChangeReason;
 use raft_model::{
-    Configuration, ENTRY_HEADER_BYTES, EntryKind, Index, MAX_ADDRESS_BYTES, MAX_MEMBERS, Member,
-    MemberInfo, MemberRole, NodeId,
+    Configuration, ConfigurationEntry, ENTRY_HEADER_BYTES, EntryKind, Index, MAX_ADDRESS_BYTES,
+    MAX_MEMBERS, Member, MemberInfo, MemberRole, NodeId,
 };
 
 use super::core::{Raft, Role};
@@ -109,6 +109,7 @@ impl Raft {
         token: RequestToken,
         expected_index: Index,
         target: Vec<MemberInfo>,
+        author: Option<String>,
     ) {
         match self.plan_change(expected_index, target) {
             Err(reason) => self.outputs.push_back(Output::Rejected { token, reason }),
@@ -116,7 +117,7 @@ impl Raft {
                 let index = self.configurations.current_index();
                 self.outputs.push_back(Output::MembershipUnchanged { token, index });
             }
-            Ok(Some(next)) => self.append_configuration(Some(token), next),
+            Ok(Some(next)) => self.append_configuration(Some(token), next, author),
         }
     }
 
@@ -261,7 +262,7 @@ impl Raft {
             return;
         };
         let next = current.transition_to(members);
-        self.append_configuration(None, next);
+        self.append_configuration(None, next, None);
     }
 
     /// Appends a configuration, which takes effect immediately.
@@ -269,12 +270,11 @@ impl Raft {
         &mut self,
         token: Option<RequestToken>,
         next: Configuration,
+        author: Option<String>,
     ) {
-        let mut payload = Vec::new();
-        next.encode(&mut payload);
-        let bytes = (ENTRY_HEADER_BYTES + payload.len()) as u64;
-        let configuration = Some(Box::new(next.clone()));
-        let index = self.append_as_leader(token, EntryKind::CONFIGURATION, bytes, configuration);
+        let entry = Box::new(ConfigurationEntry::new(next.clone(), author));
+        let bytes = (ENTRY_HEADER_BYTES + entry.encode().len()) as u64;
+        let index = self.append_as_leader(token, EntryKind::CONFIGURATION, bytes, Some(entry));
         self.push_configuration(index, next);
     }
 }

@@ -29,6 +29,7 @@ mod codec;
 #[doc(hidden)]
 pub mod compat;
 mod configuration;
+mod configuration_entry;
 mod crc;
 mod entry;
 pub mod etcd_trailer;
@@ -59,6 +60,7 @@ pub use codec::{CACHE_LINE_BYTES, prefetch_for_append};
 pub use configuration::{
     Configuration, MAX_ADDRESS_BYTES, MAX_MEMBERS, MAX_REMOVED, MemberInfo, MemberRole,
 };
+pub use configuration_entry::ConfigurationEntry;
 pub use crc::crc32;
 pub use entry::{ENTRY_FORMAT, ENTRY_HEADER_BYTES, EntryHeader, EntryKind, EntryRef};
 pub use entry::{EntryError, MAX_ENTRY_BYTES};

@@ -1,5 +1,7 @@
 //! Validation of user and role names.
 
+use crate::{ByteReader, DecodeError};
+
 /// The maximum length of a user or role name, in bytes. A name must fit into a DNS label in a
 /// certificate.
 pub const MAX_NAME_BYTES: u8 = 58;
@@ -20,4 +22,11 @@ pub fn parse_name(bytes: &[u8]) -> Option<&str> {
         && bytes.iter().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_'))
         && !matches!(bytes, [b'-', ..] | [.., b'-']);
     str::from_utf8(bytes).ok().filter(|_| is_valid)
+}
+
+/// Reads the name of a user or a role, and checks it.
+#[doc(hidden)]
+pub fn read_name<'a>(reader: &mut ByteReader<'a>) -> Result<&'a str, DecodeError> {
+    let name = reader.short_text("name", MAX_NAME_BYTES)?;
+    if is_valid_name(name) { Ok(name) } else { Err(reader.invalid("name", name.len(), 0)) }
 }

@@ -15,7 +15,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use byteorder::{LittleEndian, ReadBytesExt, WriteBytesExt};
-use raft_model::{Batch, ByteReader, Configuration, EntryKind, LogTime};
+use raft_model::{Batch, ByteReader, ConfigurationEntry, EntryKind, LogTime};
 use raft_state::machine::Error;
 use raft_storage::{RealDisk, SnapshotFile, SnapshotHeader, write_snapshot};
 
@@ -144,7 +144,7 @@ impl ReplayState {
         }
         self.machine.0.replay(entries).map_err(|error| ExitReason::from(error).to_string())?;
         for entry in entries.iter().filter(|entry| entry.kind() == EntryKind::CONFIGURATION) {
-            let configuration = Configuration::decode(&mut ByteReader::new(entry.payload()))?;
+            let configuration = ConfigurationEntry::decode(entry.payload())?.configuration;
             self.header.configuration = (entry.id().index, configuration);
         }
         self.header.last = entries.last();

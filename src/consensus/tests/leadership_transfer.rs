@@ -223,7 +223,12 @@ fn leader_with_stalled_disk_steps_down_although_all_peers_decline() {
 fn removed_leader_serves_until_any_voter_has_caught_up() {
     let mut node = leader(0);
     let (token, members) = (RequestToken(1), vec![voter(2), voter(3)]);
-    node.handle(Input::ChangeMembership { token, expected_index: Index::ZERO, members });
+    node.handle(Input::ChangeMembership {
+        token,
+        expected_index: Index::ZERO,
+        members,
+        author: None,
+    });
     for _ in 0..2 {
         let index = node.last_index();
         node.write(1);

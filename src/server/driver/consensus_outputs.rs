@@ -5,7 +5,7 @@
 //! output's `token` identifies the request that caused it.
 
 use raft_consensus::{Event, Output, RaftError, RequestToken};
-use raft_model::{Configuration, EntryHeader};
+use raft_model::{ConfigurationEntry, EntryHeader};
 use raft_wire::ReplyBody;
 
 use super::Driver;
@@ -123,12 +123,9 @@ impl Driver {
         &mut self,
         waiter: Option<Waiter>,
         header: EntryHeader,
-        configuration: Option<&Configuration>,
+        configuration: Option<&ConfigurationEntry>,
     ) {
-        let mut payload = Vec::new();
-        if let Some(configuration) = configuration {
-            configuration.encode(&mut payload);
-        }
+        let payload = configuration.map(ConfigurationEntry::encode).unwrap_or_default();
         self.access.truncate(header.id.index.previous());
         self.log.append_from_core(self.consensus.now(), header, &payload);
         if let Some(waiter) = waiter {

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use raft_consensus::Input;
 use raft_model::{Configuration, Index};
+use raft_state::machine::users::ADMIN_NAMES_FEATURE_LEVEL;
 use raft_wire::{AdminRequest, Consistency, ReplyBody, Request, RequestBody, start_read_reply};
 
 use super::Driver;
@@ -136,7 +137,12 @@ impl Driver {
         let new_members = new_members.members().to_vec();
         let token = members.register_change(waiter);
         access.track_membership_change(consensus, clients, replica, token, client, &new_members);
-        consensus.handle(Input::ChangeMembership { token, expected_index, members: new_members });
+        let state = replica.common_state();
+        let requester = clients.requester(client, state.permissions());
+        let author =
+            requester.user().filter(|_| state.feature_level() >= ADMIN_NAMES_FEATURE_LEVEL);
+        let (members, author) = (new_members, author.map(str::to_owned));
+        consensus.handle(Input::ChangeMembership { token, expected_index, members, author });
     }
 
     /// Responds to an admin request, which concerns the node itself, or forwards it to the shell.

@@ -12,8 +12,9 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use raft_model::{
-    Batch, BootstrapEntry, ByteReader, Configuration, ENTRY_FORMAT, ENTRY_HEADER_BYTES, EntryError,
-    EntryKind, EntryRef, Index, LogTime, MAX_ENTRY_BYTES, PermissionEntries, TermRun,
+    Batch, BootstrapEntry, ByteReader, Configuration, ConfigurationEntry, ENTRY_FORMAT,
+    ENTRY_HEADER_BYTES, EntryError, EntryKind, EntryRef, Index, LogTime, MAX_ENTRY_BYTES,
+    PermissionEntries, TermRun,
 };
 
 use super::block::{BLOCK_HEADER_BYTES, BlockHeader, EntryDigest};
@@ -428,10 +429,8 @@ impl ScannedBlock {
                 self.bootstrap = Some(bootstrap);
             }
             EntryKind::CONFIGURATION => {
-                let mut reader = ByteReader::new(entry.payload());
-                let configuration = Configuration::decode(&mut reader).map_err(malformed)?;
-                reader.finish().map_err(malformed)?;
-                self.configurations.push((id.index, configuration));
+                let decoded = ConfigurationEntry::decode(entry.payload()).map_err(malformed)?;
+                self.configurations.push((id.index, decoded.configuration));
             }
             EntryKind::PERMISSIONS => self.permissions.add(id.index, entry.payload()),
             _ => {}

@@ -164,15 +164,16 @@ def use_gate():
     shut_down(gate)
 
 
-def change_members():
+def change_members(*options: str) -> None:
     """Add node 2 and remove it, which writes configurations of all kinds."""
     configure("two.ini", [1, 2])
     second = start("raft", "-n", "2", "--join", file="two.ini")
     while '"up":true' not in ctl("ping", "--count", "1", "--json", port=PORTS[2], may_fail=True):
         time.sleep(0.1)
-    ctl("members", "add", f"{HOST}:{PORTS[2]}", "--yes")
-    ctl("members", "rm", "2", "--yes")
+    ctl(*options, "members", "add", f"{HOST}:{PORTS[2]}", "--yes")
+    ctl(*options, "members", "rm", "2", "--yes")
     shut_down(second)
+    shutil.rmtree(WORK / "data" / "2")
 
 
 def status():
@@ -248,7 +249,9 @@ def keep_reused():
         ctl("put", "large", "small again")
         ctl("snapshot", "trigger")
     # These entries name their author.
-    for command in ("user enable root", "session open brief --ttl 1h", "session close brief", "user disable"):
+    ctl("--token-file", "token", "user", "enable", "root")
+    change_members("--token-file", "token")
+    for command in ("session open brief --ttl 1h", "session close brief", "user disable"):
         ctl("--token-file", "token", *command.split())
     ctl("put", "segment", "reused")
     before = settled()

@@ -376,7 +376,12 @@ impl FuzzCluster {
         let expected_index =
             if self.rng.one_in(20) { Index(config_index.0 / 2) } else { config_index };
         let token = self.new_token();
-        self.hosts[node].handle(Input::ChangeMembership { token, expected_index, members });
+        self.hosts[node].handle(Input::ChangeMembership {
+            token,
+            expected_index,
+            members,
+            author: None,
+        });
     }
 
     /// If `node` was removed, restarts it with an empty disk as a new incarnation.

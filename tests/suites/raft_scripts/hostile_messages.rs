@@ -223,7 +223,7 @@ fn random_step(rng: &mut TestRng, host: &mut ScriptHost, token: RequestToken) {
                 3 if rng.one_in(2) => {
                     let expected_index = host.raft().status().configuration.0;
                     let members = MessageGenerator { rng, host }.configuration().members().to_vec();
-                    Input::ChangeMembership { token, expected_index, members }
+                    Input::ChangeMembership { token, expected_index, members, author: None }
                 }
                 _ => Input::FillVacancy { token, member: peer, address: "there:1".to_owned() },
             });

@@ -106,7 +106,8 @@ impl InvariantChecker {
                 );
             }
             Output::LeadershipTransferred(_) => self.record_coverage("transfers", true),
-            Output::Proposed { token, configuration: Some(new_config), .. } => {
+            Output::Proposed { token, configuration: Some(entry), .. } => {
+                let new_config = &entry.configuration;
                 self.record_coverage("joint configurations", new_config.is_joint());
                 self.record_coverage(
                     "changes that waited",

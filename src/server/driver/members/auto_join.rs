@@ -70,7 +70,7 @@ impl MembershipManager {
         let (expected_index, configuration) = status.configuration;
         let members = target_members_with(consensus, joiner)?;
         let token = TokenKind::MembershipChange(INTERNAL_REQUEST_ID).to_token();
-        consensus.handle(Input::ChangeMembership { token, expected_index, members });
+        consensus.handle(Input::ChangeMembership { token, expected_index, members, author: None });
         // An accepted change appends a new configuration immediately.
         let (new_index, _) = consensus.raft().configuration();
         if new_index == expected_index {

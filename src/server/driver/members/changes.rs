@@ -106,7 +106,7 @@ fn plan_member_update(consensus: &RaftHandle) -> Option<Input> {
     }
     let token = TokenKind::MembershipChange(INTERNAL_REQUEST_ID).to_token();
     let has_changed = members != configuration.target_members();
-    has_changed.then_some(Input::ChangeMembership { token, expected_index, members })
+    has_changed.then_some(Input::ChangeMembership { token, expected_index, members, author: None })
 }
 
 /// The membership after any change in progress, with the addresses that the members advertised in

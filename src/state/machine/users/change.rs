@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use raft_model::names::{MAX_NAME_BYTES, is_valid_name};
+use raft_model::names::read_name;
 use raft_model::{ByteReader, DecodeError, PermissionEntries, PutBytes};
 
 use super::PRIVILEGES_FEATURE_LEVEL;
@@ -25,8 +25,8 @@ pub const MAX_TOKENS: u8 = 8;
 /// The feature level that a cluster needs for users and roles.
 pub const PERMISSIONS_LEVEL: u32 = 4;
 
-/// The feature level from which the log names the admin who changed users or roles, or closed a
-/// session.
+/// The feature level from which the log names the admin who changed the members, users or roles, or
+/// closed a session.
 pub const ADMIN_NAMES_FEATURE_LEVEL: u32 = 13;
 
 /// The first bytes of the command and of its response.
@@ -331,11 +331,6 @@ impl<'a> PermissionChange<'a> {
         });
         out.put_u8(code as u8);
     }
-}
-
-pub(crate) fn read_name<'a>(reader: &mut ByteReader<'a>) -> Result<&'a str, DecodeError> {
-    let name = reader.short_text("name", MAX_NAME_BYTES)?;
-    if is_valid_name(name) { Ok(name) } else { Err(reader.invalid("name", name.len(), 0)) }
 }
 
 pub(crate) fn read_token_hash(reader: &mut ByteReader<'_>) -> Result<TokenHash, DecodeError> {

@@ -6,7 +6,7 @@
 use raft_model::names::parse_name;
 use raft_model::{ByteReader, DecodeError, EntryKind, EntryRef, PutBytes};
 
-use super::change::read_name;
+use super::read_name;
 use crate::machine::command::CLOSE_SESSION;
 
 /// The feature level from which sessions have owners.

@@ -8,7 +8,6 @@ mod range;
 mod role;
 mod token;
 
-pub(super) use change::read_name;
 pub use change::{
     ADMIN_NAMES_FEATURE_LEVEL, MAX_ROLES, MAX_ROLES_PER_USER, MAX_TOKENS, MAX_USERS,
     PERMISSIONS_LEVEL, PermissionChange, PermissionRejection,
@@ -19,6 +18,7 @@ pub use command::{SESSION_OWNERS_FEATURE_LEVEL, extract_command};
 pub(super) use permissions::permissions_hash;
 pub use permissions::{Permissions, User};
 pub use query::{UserQuery, UserQueryResponse};
+pub(super) use raft_model::names::read_name;
 pub use raft_model::names::{MAX_NAME_BYTES, is_valid_name};
 pub use range::KeyRange;
 pub use role::PRIVILEGES_FEATURE_LEVEL;

@@ -7,8 +7,9 @@ use raft_model::{ByteReader, DecodeError, Hash128, PutBytes};
 
 use super::change::{
     MAX_ROLES, MAX_TOKENS, MAX_USERS, PermissionChange, PermissionRejection, put_role_names,
-    read_name, read_role_names, read_token_hash,
+    read_role_names, read_token_hash,
 };
+use super::read_name;
 use super::role::Role;
 use super::token::TokenHash;
 use crate::machine::fields::read_bounded_u8;

@@ -26,6 +26,14 @@ fn admin_with_token_adds_and_replaces_members() {
     wait_for("four voters", || {
         try_ctl(&cluster, "status --json").1.matches("\"voter\":true").nth(3).map(drop)
     });
+
+    // Only the first entry of each change is the admin's. All nodes can read them from disk.
+    cluster.node(1).kill();
+    let changes = ctl(&cluster, "log dump 1 --type configuration --user admin --json");
+    assert_eq!(changes.matches(r#""user":"admin""#).count(), 2, "{changes}");
+    cluster.start_node(1);
+    cluster.node(2).kill();
+    wait_for("a write", || (try_ctl(&cluster, "put key value").0 == 0).then_some(()));
 }
 
 #[test]

@@ -182,7 +182,12 @@ impl ModelEvent {
                 let members = node_ids_in_mask(voter_mask)
                     .map(|id| member_info(id, MemberRole::Voter))
                     .collect();
-                host.handle(Input::ChangeMembership { token, expected_index, members });
+                host.handle(Input::ChangeMembership {
+                    token,
+                    expected_index,
+                    members,
+                    author: None,
+                });
             }
             ModelEvent::DiskStall => host.handle(Input::DiskWaiting(host.config.election_timeout)),
             ModelEvent::TakeSnapshot => {

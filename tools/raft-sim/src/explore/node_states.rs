@@ -337,7 +337,9 @@ fn apply_event(
                     "entries of term {term} are sent before the term is durable"
                 );
             }
-            Output::Proposed { configuration: Some(next), .. } => check_new_voters(host, next),
+            Output::Proposed { configuration: Some(next), .. } => {
+                check_new_voters(host, &next.configuration)
+            }
             Output::ReadAt { token, index } => read_outcomes.push((token.0 as u8, Some(*index))),
             // Only reads have nonzero tokens.
             Output::Rejected { token, .. } if token.0 > 0 => {

@@ -417,7 +417,10 @@ impl ScriptRunner {
         let expected_index = self.hosts[&id].raft().status().configuration.0;
         let expected_index = Index(args.number_or("expect", expected_index.0));
         let token = self.allocate_token();
-        self.handle_input(id, Input::ChangeMembership { token, expected_index, members });
+        self.handle_input(
+            id,
+            Input::ChangeMembership { token, expected_index, members, author: None },
+        );
     }
 
     /// `connect 1 2 [boot=7]`: node 1 has a new connection to node 2, which reports this boot

@@ -113,7 +113,7 @@ pub(crate) fn format_output(host: &ScriptHost, output: &Output) -> Option<String
             let token = token.map_or(String::new(), |token| format!(" #{}", token.0));
             let members = configuration
                 .as_ref()
-                .map(|proposed| format!(" {}", format_configuration(proposed)));
+                .map(|proposed| format!(" {}", format_configuration(&proposed.configuration)));
             format!("proposed{token} {} {kind}{}", header.id, members.unwrap_or_default())
         }
         Output::Rejected { token, reason } => {

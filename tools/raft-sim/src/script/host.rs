@@ -7,9 +7,9 @@ use std::time::Duration;
 use raft_consensus::{Config, InitialState, Input, Output, Raft, RequestToken, WriteRequest};
 use raft_model::{
     AppendEntries, Batch, BatchBuilder, Boot, Bootstrap, ClusterId, Configuration,
-    ENTRY_HEADER_BYTES, EntryHeader, EntryKind, Epoch, HardState, Incarnation, Index, IndexRange,
-    LogId, LogTime, Member, MemberInfo, MemberRole, Message, MessageBody, NodeId, Term, TermRun,
-    Time, WriteSeq,
+    ConfigurationEntry, ENTRY_HEADER_BYTES, EntryHeader, EntryKind, Epoch, HardState, Incarnation,
+    Index, IndexRange, LogId, LogTime, Member, MemberInfo, MemberRole, Message, MessageBody,
+    NodeId, Term, TermRun, Time, WriteSeq,
 };
 
 use super::snapshots::{PartialSnapshot, PendingFileWork, RecordingMachine, ScriptSnapshot};
@@ -391,7 +391,7 @@ impl ScriptHost {
         match output {
             Output::Proposed { token, header, configuration } => {
                 let payload = match (token, configuration) {
-                    (_, Some(configuration)) => encode_configuration(&configuration),
+                    (_, Some(configuration)) => configuration.encode(),
                     (Some(token), None) => {
                         self.proposals.remove(&token).expect("the token belongs to a proposal")
                     }
@@ -501,8 +501,7 @@ fn decode_configuration(entry: &StoredEntry) -> Option<Configuration> {
             Some(Bootstrap::decode(&entry.payload).expect("a bootstrap").configuration)
         }
         EntryKind::CONFIGURATION => {
-            let mut reader = raft_model::ByteReader::new(&entry.payload);
-            Some(Configuration::decode(&mut reader).expect("a configuration"))
+            Some(ConfigurationEntry::decode(&entry.payload).expect("a configuration").configuration)
         }
         _ => None,
     }

@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-use raft_model::{EntryKind, EntryRef};
+use raft_model::{ConfigurationEntry, EntryKind, EntryRef};
 use raft_state::kv::{
     Action, Command, Effect, ExecutedCommand, ExpiryPolicy, Operation, PermissionChange,
     SessionHeader, Transaction, UserCommand,
@@ -51,6 +51,7 @@ impl<'a> DecodedEntry<'a> {
                 user_command.map(|user_command| (user_command.user, user_command.command)).unzip()
             }
             EntryKind::PERMISSIONS => (permission_author(entry.payload()), None),
+            EntryKind::CONFIGURATION => (ConfigurationEntry::author_of(entry.payload()), None),
             _ => (None, None),
         };
         DecodedEntry {

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use raft_model::{Bootstrap, ByteReader, ClockOffset, Configuration, EntryKind, EntryRef};
+use raft_model::{Bootstrap, ClockOffset, ConfigurationEntry, EntryKind, EntryRef};
 use raft_state::kv::{Checkpoint, FeatureLevel, PermissionChange, Settings};
 use serde_json::{Value, json};
 
@@ -80,9 +80,7 @@ fn describe_bootstrap(bootstrap: Bootstrap) -> EntryDescription {
 }
 
 fn describe_configuration(payload: &[u8]) -> Option<EntryDescription> {
-    let mut reader = ByteReader::new(payload);
-    let configuration = Configuration::decode(&mut reader).ok()?;
-    reader.finish().ok()?;
+    let configuration = ConfigurationEntry::decode(payload).ok()?.configuration;
     let fields = json!({ "seats": members_json(configuration.members()) });
     Some(EntryDescription::new(format_members(configuration.members()), fields))
 }
