@@ -402,8 +402,10 @@ impl<I: Io> Server<I> {
 
     /// Returns whether the node has `MaxConnections` clients, not counting over-limit clients.
     pub(super) fn is_at_client_limit(&self) -> bool {
-        self.connections.count_clients(false) as u64
-            >= self.settings.config().client.max_connections
+        let limit = self.settings.config().client.max_connections;
+        // Counting is slow with thousands of clients, and each handshake asks.
+        self.connections.len() as u64 >= limit
+            && self.connections.count_clients(false) as u64 >= limit
     }
 
     /// Returns whether another client can be admitted, either normally or as an over-limit client.

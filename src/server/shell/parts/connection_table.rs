@@ -72,6 +72,10 @@ impl<S> ConnectionTable<S> {
         self.by_id.get_mut(&id)
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.by_id.len()
+    }
+
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&ConnectionId, &Connection<S>)> {
         self.by_id.iter()
     }
