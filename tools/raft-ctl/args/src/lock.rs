@@ -59,7 +59,7 @@ COMMAND runs while the lock is held, and raft-ctl exits with its exit code. If t
 is lost, for example because its key was deleted, COMMAND and everything that it has started \
 get SIGTERM, then SIGKILL, and the exit code is 5. The same happens to COMMAND if raft-ctl is \
 killed. Without COMMAND, the lock is held until standard input ends or the program is \
-stopped.
+stopped. SIGUSR1 and SIGUSR2 are forwarded to COMMAND while it runs, and otherwise ignored.
 
 COMMAND receives the fencing token in RAFT_LOCK_TOKEN. A process that was paused can't know that \
 it has lost its lock. So send the token with each request to the resource that the lock \

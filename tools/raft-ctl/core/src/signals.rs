@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal};
 use std::{fs, process, thread};
 
 use raft_ops::daemon;
-use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
 use signal_hook::iterator::Signals;
 
 use crate::error::CliError;
@@ -28,6 +28,11 @@ pub fn ignore_user_signals() -> Result<(), CliError> {
     daemon::ignore_user_signals().map_err(handler_error)
 }
 
+/// Collects SIGUSR1 and SIGUSR2, which then no longer terminate the process.
+pub fn catch_user_signals() -> Result<Signals, CliError> {
+    catch_unless_ignored(&[SIGUSR1, SIGUSR2])
+}
+
 /// Ignores SIGHUP, which log rotation sends to a service. On a terminal, it means that the terminal
 /// was closed, and still terminates the process.
 pub(crate) fn ignore_hangup_without_terminal() -> Result<(), CliError> {
@@ -45,12 +50,14 @@ fn spawn_handler(
     signals: &[i32],
     handler: impl FnMut(i32) + Send + 'static,
 ) -> Result<(), CliError> {
-    let ignored = ignored_signals();
-    let handled = signals.iter().filter(|signal| !ignored.contains(signal));
-    let result = Signals::new(handled).and_then(|mut signals| {
-        thread::Builder::new().spawn(move || signals.forever().for_each(handler))
-    });
+    let mut signals = catch_unless_ignored(signals)?;
+    let result = thread::Builder::new().spawn(move || signals.forever().for_each(handler));
     result.map(drop).map_err(handler_error)
+}
+
+fn catch_unless_ignored(signals: &[i32]) -> Result<Signals, CliError> {
+    let ignored = ignored_signals();
+    Signals::new(signals.iter().filter(|signal| !ignored.contains(signal))).map_err(handler_error)
 }
 
 /// Removes SIGHUP and SIGQUIT from `signals` if they are ignored, since handling them would defeat

@@ -26,6 +26,7 @@ use raft_ctl_core::signals;
 use raft_state::kv::Operation;
 use serde_json::json;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
+use signal_hook::iterator::Signals;
 
 use super::lock_cleaner;
 use super::watchdog::{GRACE_PERIOD, SupervisedCommand};
@@ -106,6 +107,7 @@ fn acquire_and_run(
         }
     };
     let stop_requested = register_stop_signals()?;
+    let mut user_signals = signals::catch_user_signals()?;
     let setup = context.client_setup();
     let mut lock = Lock::enqueue_with(setup, name, value, options.ttl)
         .inspect_err(|_| lock_cleaner::take_over(options.ttl))
@@ -129,9 +131,14 @@ fn acquire_and_run(
     out.flush()?;
     let mut held_lock = HeldLock { is_key_gone: watch_for_loss(&lock), lock };
     let run_result = match options.command.split_first() {
-        Some((program, args)) => {
-            run_command(program, args, &mut held_lock, &stop_requested, out.is_json())
-        }
+        Some((program, args)) => run_command(
+            program,
+            args,
+            &mut held_lock,
+            &stop_requested,
+            &mut user_signals,
+            out.is_json(),
+        ),
         None => Ok(hold_until_stopped(&mut held_lock, &stop_requested)),
     };
     let was_held = !matches!(run_result, Ok(None)) && held_lock.confirm();
@@ -235,8 +242,11 @@ fn run_command(
     args: &[OsString],
     held_lock: &mut HeldLock,
     stop_requested: &AtomicBool,
+    user_signals: &mut Signals,
     is_json: bool,
 ) -> Result<Option<Exit>, CliError> {
+    // A signal from the wait for the lock would kill the command before it has a handler.
+    user_signals.pending().for_each(drop);
     let mut command = SupervisedCommand::spawn(program, args, held_lock.lock.token(), is_json)?;
     let mut is_terminating = false;
     let mut was_stop_requested = false;
@@ -248,6 +258,7 @@ fn run_command(
             was_stop_requested = stop_requested.load(Ordering::Relaxed);
             command.terminate();
         }
+        user_signals.pending().for_each(|signal| command.forward_signal(signal));
         command.try_wait()
     });
     if exit.is_none() {

@@ -85,6 +85,11 @@ impl SupervisedCommand {
         let _ = kill_process(pid, Signal::CONT);
     }
 
+    /// Sends SIGUSR1 or SIGUSR2 to the command, but not to its descendants.
+    pub(super) fn forward_signal(&self, signal: i32) {
+        forward_user_signal(signal, Pid::from_child(&self.watchdog));
+    }
+
     /// Returns the command's exit code if it has exited. After [`Self::terminate`], this implies
     /// that all its descendants have exited too.
     pub(super) fn try_wait(&mut self) -> Option<Exit> {
@@ -154,13 +159,18 @@ fn supervise(parent_pid: Pid, program: &OsStr, args: &[OsString]) -> Result<Exit
             });
             exit
         };
-        if let Some(exit) = reap()
+        let command_exit = reap();
+        if let Some(exit) = command_exit
             && (!is_terminating || descendants::list_running().is_empty())
         {
             return Ok(exit);
         }
-        let got_sigterm = signals.wait().any(|signal| signal == SIGTERM);
-        if (got_sigterm || is_orphaned()) && !is_terminating {
+        let received = Vec::from_iter(signals.wait());
+        // Once the command has been reaped, its id may belong to another process.
+        if command_exit.is_none() {
+            received.iter().for_each(|signal| forward_user_signal(*signal, command_pid));
+        }
+        if (received.contains(&SIGTERM) || is_orphaned()) && !is_terminating {
             is_terminating = true;
             descendants::terminate_all();
         }
@@ -174,6 +184,14 @@ fn supervise(parent_pid: Pid, program: &OsStr, args: &[OsString]) -> Result<Exit
             descendants::kill_all();
             return Ok(reap().unwrap_or(Exit::UnknownOutcome));
         }
+    }
+}
+
+/// Sends `signal` to a child if it is SIGUSR1 or SIGUSR2.
+fn forward_user_signal(signal: i32, child: Pid) {
+    if let Some(signal @ (Signal::USR1 | Signal::USR2)) = Signal::from_named_raw(signal) {
+        // This fails only if the child belongs to another user.
+        let _ = kill_process(child, signal);
     }
 }
 

@@ -267,7 +267,7 @@ fn command_exits_when_lock_holder_is_killed() {
     let ignores_sigterm = "sh -c 'trap : TERM; while :; do sleep 1; done'";
     for (index, background) in BACKGROUND_COMMANDS.into_iter().chain([ignores_sigterm]).enumerate()
     {
-        let signal = if index % 2 == 0 { Signal::KILL } else { Signal::USR1 };
+        let signal = if index % 2 == 0 { Signal::KILL } else { Signal::ALARM };
         let script = format!("{background} & echo $!; wait");
         // Use a new lock each time, since a killed holder's lock isn't released immediately.
         let name = format!("l{index}");
@@ -320,6 +320,15 @@ fn lock_is_held_while_command_cannot_be_signalled() {
 }
 
 #[test]
+fn user_signal_that_the_caller_ignores_is_not_forwarded() {
+    let cluster = FakeCluster::start(NodeBehavior::Healthy);
+    let args = ["lock", "l", "--", "sh", "-c", "echo begun; sleep 1; exit 7"];
+    let (mut holder, _) = spawn_and_read_line(&cluster, &["env", "--ignore-signal=USR1"], &args);
+    kill_process(Pid::from_child(&holder), Signal::USR1).unwrap();
+    assert_eq!(holder.wait().unwrap().code(), Some(7));
+}
+
+#[test]
 fn lock_holder_survives_sighup_under_nohup() {
     let cluster = FakeCluster::start(NodeBehavior::Healthy);
     // If the signal had an effect, the command would be terminated well before its sleep ends.
@@ -332,6 +341,38 @@ fn lock_holder_survives_sighup_under_nohup() {
         kill_process(Pid::from_child(&holder), Signal::HUP).unwrap();
         assert_eq!(holder.wait().unwrap().code(), Some(code), "{wrapper:?}");
     }
+}
+
+#[test]
+fn user_signals_reach_only_a_running_command() {
+    let cluster = FakeCluster::start(NodeBehavior::Healthy);
+    let spawn = |args: &[&str]| {
+        let mut command = command_with_default_signals(RAFT_CTL_BIN);
+        command.args(["-e", &cluster.endpoint()]).args(args);
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        (child, lines.map(Result::unwrap))
+    };
+    let (mut holder, mut lines) = spawn(&["lock", "l"]);
+    assert!(lines.next().unwrap().starts_with("held"));
+    let script = "trap 'echo USR1' USR1; trap 'echo USR2; exit 7' USR2; echo begun; \
+                  for i in $(seq 600); do sleep 0.1; done";
+    let (mut candidate, mut lines) = spawn(&["elect", "l", "ann", "--", "sh", "-c", script]);
+    wait_until("the candidate to queue", || cluster.run_ok("scan l/").lines().count() == 2);
+    for child in [&holder, &candidate] {
+        kill_process(Pid::from_child(child), Signal::USR1).unwrap();
+        kill_process(Pid::from_child(child), Signal::USR2).unwrap();
+    }
+    drop(holder.stdin.take());
+    assert_eq!(holder.wait().unwrap().code(), Some(0));
+
+    assert_eq!(lines.next().as_deref(), Some("begun"));
+    for (signal, name) in [(Signal::USR1, "USR1"), (Signal::USR2, "USR2")] {
+        kill_process(Pid::from_child(&candidate), signal).unwrap();
+        assert_eq!(lines.next().as_deref(), Some(name));
+    }
+    assert_eq!(candidate.wait().unwrap().code(), Some(7));
+    assert_eq!(cluster.run_ok("scan l/ --keys-only"), "", "the lock should be released");
 }
 
 #[test]
