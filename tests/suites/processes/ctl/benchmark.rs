@@ -268,6 +268,7 @@ fn report_records_its_circumstances_and_what_the_user_may_not_see() {
     cluster.ctl("--token-file root user enable root");
     let report = run_bench(&cluster, "put --requests 200 --token-file app");
     assert_has_fields(&report, &json!({"permissions": true, "user": "app"}));
+    assert!(report["entries_per_write"].as_f64() >= Some(1.0), "{report}");
     // On a busy host, the generator is the limit, and needs no permission to see that.
     let bottleneck = &report["bottleneck"];
     let is_denied = bottleneck["advice"].as_str().unwrap().contains("monitor privilege");

@@ -10,11 +10,10 @@ use raft_model::events::OverloadedResource;
 use serde::Serialize;
 
 use super::counters::{ClusterLoad, DiskLoad, LoopLoad, MissingLoad, RoundTrip};
+use super::overhead::{CpuUsage, SATURATED_SHARE};
 
-/// A thread that ran or waited for a CPU for this share of the time is saturated.
-const SATURATED_SHARE: f64 = 0.85;
-
-/// So is a disk that synced for this share of the time, if a write took at most so many syncs.
+/// A disk is saturated if it synced for this share of the time, and a write took at most so many
+/// syncs.
 const BUSY_DISK_SHARE: f64 = 0.8;
 const MAX_SYNCS_PER_WRITE: f64 = 4.0;
 
@@ -62,8 +61,8 @@ pub(super) struct RunFigures {
     /// The time from sending a request until its reply.
     pub(super) request_time: f64,
     pub(super) written_bytes_per_second: f64,
-    /// The shares of the time in which the generator's busiest thread ran, and waited for a CPU.
-    pub(super) generator: (f64, f64),
+    /// Of the generator's busiest thread.
+    pub(super) generator: CpuUsage,
     /// From this host to the leader.
     pub(super) round_trip: RoundTrip,
     /// What `health` said about an overload. It needs no permission.
@@ -115,7 +114,7 @@ impl RunFigures {
     }
 
     fn check_threads(&self) -> Option<Bottleneck> {
-        let (busy, wait) = self.generator;
+        let CpuUsage { busy_share: busy, wait_share: wait } = self.generator;
         let load = self.load.unwrap_or_default();
         let LoopLoad { node, busy_share, wait_share } = load.event_loop;
         if (busy + wait).max(busy_share + wait_share) < SATURATED_SHARE {
@@ -266,7 +265,7 @@ mod tests {
             max_in_flight: 1,
             request_time: 0.001,
             written_bytes_per_second: 3e5,
-            generator: (0.1, 0.0),
+            generator: CpuUsage { busy_share: 0.1, wait_share: 0.0 },
             round_trip,
             health_message: None,
             load: Ok(load),
@@ -281,7 +280,7 @@ mod tests {
         let resource = |change| diagnose(change).resource;
         assert_eq!(resource(|_, _| {}), Resource::InFlight);
         assert_eq!(resource(|run, _| run.has_kept_up = true), Resource::Rate);
-        assert_eq!(resource(|run, _| run.generator = (0.5, 0.4)), Resource::Generator);
+        assert_eq!(resource(|run, _| run.generator.wait_share = 0.8), Resource::Generator);
         assert_eq!(resource(|_, load| load.event_loop.busy_share = 0.9), Resource::EventLoop);
         assert_eq!(resource(|_, load| load.heartbeat.loaded = 0.05), Resource::Network);
         assert_eq!(resource(|_, load| load.disk.busy_share = 0.9), Resource::DiskLatency);

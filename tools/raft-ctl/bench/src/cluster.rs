@@ -8,7 +8,7 @@ use raft_client::{Client, ClientAuth, Endpoint, Options, resolve, survey_with};
 use raft_ctl_core::context::Context;
 use raft_ctl_core::diagnose;
 use raft_ctl_core::error::CliError;
-use raft_model::{Index, LogTime, NodeId, Term};
+use raft_model::{LogTime, NodeId};
 use raft_wire::Consistency;
 use serde::Serialize;
 
@@ -71,29 +71,6 @@ impl ClusterIdentity {
                 address: member.address.to_string(),
             })),
         })
-    }
-}
-
-/// A sample of the leader's log write counters.
-#[derive(Clone, Copy)]
-pub(super) struct LogWriteStats {
-    term: Term,
-    last_index: Index,
-    write_count: u64,
-}
-
-impl LogWriteStats {
-    /// The average number of entries in each write since `before`.
-    pub(super) fn entries_per_write(self, before: LogWriteStats) -> Option<f64> {
-        if self.term != before.term {
-            return None;
-        }
-        let entry_count = self.last_index.0.checked_sub(before.last_index.0)?;
-        let write_count = self
-            .write_count
-            .checked_sub(before.write_count)
-            .filter(|write_count| *write_count > 0)?;
-        Some(entry_count as f64 / write_count as f64)
     }
 }
 
@@ -180,17 +157,6 @@ impl TargetCluster {
             endpoints.extend(advertised.and_then(Result::ok));
         }
         endpoints.iter().all(is_local)
-    }
-
-    /// Queries the leader's last index and its number of log writes.
-    pub(super) fn log_write_stats(&self, context: &Context) -> Option<LogWriteStats> {
-        let (term, leader) = self.observer.view().leader_endpoint()?;
-        let status = context.direct_client(&leader, STATUS_TIMEOUT).status().ok()?;
-        (status.term == term).then_some(LogWriteStats {
-            term,
-            last_index: status.last,
-            write_count: status.writes,
-        })
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use raft_client::{Client, ClientError, query_each_node};
 use raft_ctl_core::context::Context;
-use raft_ctl_core::load_report::{LoadReport, ReportSection, parse_field};
+use raft_ctl_core::load_report::{LoadReport, ReportSection, counter_increase, parse_field};
 use raft_model::NodeId;
 use raft_model::events::OverloadedResource;
 use raft_wire::{AdminRequest, StatusReply};
@@ -86,8 +86,17 @@ impl CounterSample {
         let mut sample = CounterSample { leader: view.leader().cloned(), ..Default::default() };
         drop(view);
         let options = context.direct_options(endpoints, STATUS_TIMEOUT);
-        let query = |client: &mut Client| client.admin_request(&AdminRequest::Clients);
-        for (endpoint, response) in query_each_node(&options, &context.auth, query) {
+        let query = |client: &mut Client| -> Result<_, ClientError> {
+            Ok((client.status()?, client.admin_request(&AdminRequest::Clients)))
+        };
+        for (endpoint, responses) in query_each_node(&options, &context.auth, query) {
+            let Ok((status, response)) = responses else { continue };
+            // The observer's copy is up to one poll old, which may be longer than the whole run.
+            if let Some(leader) = &mut sample.leader
+                && (leader.node.id, leader.term) == (status.node.id, status.term)
+            {
+                *leader = *status;
+            }
             sample.is_denied |= response.as_ref().is_err_and(ClientError::is_permission_denied);
             let report = response.ok().map(|text| LoadReport::parse(&text).node);
             sample.nodes.extend(endpoint.node.zip(report));
@@ -109,14 +118,29 @@ impl CounterSample {
         if self.is_denied {
             return Err(MissingLoad::Denied);
         }
-        let leaders = before.leader.as_ref().zip(self.leader.as_ref());
-        let (leader, _) =
-            leaders.filter(|(old, new)| old.term == new.term).ok_or(MissingLoad::LeaderChanged)?;
+        let (leader, _) = self.leader_statuses(before).ok_or(MissingLoad::LeaderChanged)?;
         let seconds = duration.as_secs_f64().max(1e-6);
         let nodes = Vec::from_iter(self.nodes.iter().filter_map(|(node, after)| {
             Some(NodeCounters { node: *node, before: before.nodes.get(node)?, after, seconds })
         }));
         cluster_load(&nodes, leader).ok_or(MissingLoad::NotReported)
+    }
+
+    /// The mean number of entries in each write of the leader's log since `before`. It comes from
+    /// the status, which needs neither a privilege nor a recent node.
+    pub(super) fn entries_per_write_since(&self, before: &CounterSample) -> Option<f64> {
+        let (old, new) = self.leader_statuses(before)?;
+        let entry_count = new.last.0.checked_sub(old.last.0)?;
+        let write_count = new.writes.checked_sub(old.writes).filter(|count| *count > 0)?;
+        Some(entry_count as f64 / write_count as f64)
+    }
+
+    /// The leader's status in `before` and in this sample, unless the leader has changed.
+    fn leader_statuses<'a>(
+        &'a self,
+        before: &'a CounterSample,
+    ) -> Option<(&'a StatusReply, &'a StatusReply)> {
+        before.leader.as_ref().zip(self.leader.as_ref()).filter(|(old, new)| old.term == new.term)
     }
 }
 
@@ -172,11 +196,8 @@ fn slowest_of_quorum<T: Default>(
 }
 
 impl NodeCounters<'_> {
-    /// `None` if the node lacks the counter, or has restarted.
     fn increase(&self, name: &str) -> Option<f64> {
-        let increase =
-            parse_field::<f64>(self.after, name)? - parse_field::<f64>(self.before, name)?;
-        (increase.is_finite() && increase >= 0.0).then_some(increase)
+        counter_increase(self.before, self.after, name)
     }
 
     fn mean(&self, sum: &str, count: &str) -> Option<f64> {

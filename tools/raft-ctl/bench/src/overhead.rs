@@ -20,24 +20,20 @@ pub(super) const MIN_DELAY: Duration = Duration::from_millis(1);
 /// A stall of this length is reported even if the cluster was much slower.
 const LONG_STALL: Duration = Duration::from_millis(250);
 
-/// Above this CPU utilization, a thread is considered the bottleneck.
-const BOTTLENECK_UTILIZATION: f64 = 0.9;
+/// A thread that needs a CPU for this share of the time is saturated.
+pub(super) const SATURATED_SHARE: f64 = 0.85;
 
 /// A thread that waits for a CPU for more than this fraction of the time is considered starved.
 const STARVED_SHARE: f64 = 0.25;
 
 /// The fractions of a period in which a thread was on a CPU, and waiting for one.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct CpuUsage {
-    busy_share: f64,
-    wait_share: f64,
+    pub(super) busy_share: f64,
+    pub(super) wait_share: f64,
 }
 
 impl CpuUsage {
-    pub(super) const fn shares(self) -> (f64, f64) {
-        (self.busy_share, self.wait_share)
-    }
-
     /// Keeps the higher of each fraction.
     pub(super) fn merge(&mut self, other: CpuUsage) {
         self.busy_share = self.busy_share.max(other.busy_share);
@@ -152,7 +148,7 @@ impl GeneratorStats {
                 format_duration(max_stall)
             ));
         }
-        let bottleneck = cpu.busy_share > BOTTLENECK_UTILIZATION;
+        let bottleneck = cpu.busy_share >= SATURATED_SHARE;
         if bottleneck {
             warnings.push(format!(
                 "the load generator was busy {:.0} % of the time and limited the result: use \
@@ -229,7 +225,7 @@ mod tests {
             let stats = evaluate(&GeneratorOverhead { cpu, ..GeneratorOverhead::default() }, 10);
             (stats.bottleneck, stats.delayed)
         };
-        assert_eq!(verdict(0.95, 0.0), (true, true));
+        assert_eq!(verdict(0.86, 0.0), (true, true));
         assert_eq!(verdict(0.5, 0.4), (false, true));
         assert_eq!(verdict(0.5, 0.1), (false, false));
     }

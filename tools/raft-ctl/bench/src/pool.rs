@@ -67,7 +67,7 @@ impl<'a> ConnectionPool<'a> {
     }
 
     /// The closed connections that may be opened now.
-    pub(super) fn due_connections(&self, now: Instant) -> impl Iterator<Item = usize> {
+    pub(super) fn due_connections(&self, now: Instant) -> Vec<usize> {
         let opening_count = self.connections.iter().filter(|it| it.is_opening()).count();
         let room =
             (MAX_HANDSHAKES / usize::from(self.plan.thread_count)).saturating_sub(opening_count);
@@ -76,7 +76,8 @@ impl<'a> ConnectionPool<'a> {
             !self.connections[*index].is_open() && self.connections[*index].is_backoff_over(now)
         }));
         due.sort_by_key(|index| self.connections[*index].failure_count);
-        due.into_iter().take(room)
+        due.truncate(room);
+        due
     }
 
     pub(super) fn connect(&mut self, index: usize) -> io::Result<()> {
@@ -104,7 +105,7 @@ impl<'a> ConnectionPool<'a> {
             && !should_stop()
         {
             self.targets.refresh();
-            for index in Vec::from_iter(self.due_connections(Instant::now())) {
+            for index in self.due_connections(Instant::now()) {
                 self.start_opening(index)?;
             }
             match self.poll.poll(&mut events, Some(POLL_TIMEOUT)) {

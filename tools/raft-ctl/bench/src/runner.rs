@@ -86,7 +86,7 @@ impl Measurement {
             // An open loop's latency includes the wait for a free slot. Little's law bounds the rest.
             request_time: latency.min(max_in_flight as f64 / rate),
             written_bytes_per_second: rate * (1.0 - plan.read_ratio) * write_bytes as f64,
-            generator: self.worker_stats.overhead.cpu.shares(),
+            generator: self.worker_stats.overhead.cpu,
             round_trip: self.round_trip,
             health_message: self.overload_message.clone(),
             load: self.load,
@@ -144,7 +144,6 @@ impl BenchRunner<'_> {
         let watchers = Watcher::open_all(plan, cluster, context)?;
         let pools = self.connect(plan)?;
         let counters_before = CounterSample::take(&cluster.observer, context);
-        let log_stats_before = cluster.log_write_stats(context).filter(|_| plan.has_writes());
         cluster.observer.view().start_run();
         let (shared, started_at) = (SharedState::new(plan), SystemTime::now());
         shared.should_stop.store(self.interrupt.is_triggered(), Ordering::Relaxed);
@@ -159,12 +158,10 @@ impl BenchRunner<'_> {
             check_for_stall(plan, &shared, &outcome, &totals, context)?;
         }
         let duration = plan.warm_up + outcome.worker_stats.duration;
-        let load =
-            CounterSample::take(&cluster.observer, context).load_since(&counters_before, duration);
+        let counters = CounterSample::take(&cluster.observer, context);
+        let entries_per_write =
+            counters.entries_per_write_since(&counters_before).filter(|_| plan.has_writes());
         self.ledger.merge(mem::take(&mut outcome.worker_stats.ledger));
-        let entries_per_write = log_stats_before.and_then(|log_stats_before| {
-            cluster.log_write_stats(context)?.entries_per_write(log_stats_before)
-        });
         let view = cluster.observer.view();
         Ok(Measurement {
             plan: plan.clone(),
@@ -176,7 +173,7 @@ impl BenchRunner<'_> {
             nodes_down: view.down_during_run.iter().copied().collect(),
             entries_per_write,
             started_at,
-            load,
+            load: counters.load_since(&counters_before, duration),
             round_trip: view.round_trip(),
             overload_message: view.overload_message.clone(),
         })

@@ -397,7 +397,7 @@ impl<'a> Worker<'a> {
                 self.refill(index);
             }
         }
-        for index in Vec::from_iter(self.pool.due_connections(now)) {
+        for index in self.pool.due_connections(now) {
             if self.pool.connect(index).is_err() {
                 self.on_connection_error(index);
             }

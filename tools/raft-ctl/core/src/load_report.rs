@@ -28,6 +28,13 @@ pub fn parse_field<T: FromStr>(fields: &ReportSection, name: &str) -> Option<T> 
     fields.get(name)?.parse().ok()
 }
 
+/// How much a counter has grown between two reports. `None` if either lacks it, or if it was reset,
+/// for example by a restart of the node.
+pub fn counter_increase(before: &ReportSection, after: &ReportSection, name: &str) -> Option<f64> {
+    let increase = parse_field::<f64>(after, name)? - parse_field::<f64>(before, name)?;
+    (increase.is_finite() && increase >= 0.0).then_some(increase)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -7,7 +7,7 @@ use raft_client::ClientError;
 use raft_ctl_core::commands::cluster_status::{ClusterStatus, QueriedNode};
 use raft_ctl_core::context::Context;
 use raft_ctl_core::diagnose::short_reason;
-use raft_ctl_core::load_report::{LoadReport, ReportSection, parse_field};
+use raft_ctl_core::load_report::{LoadReport, ReportSection, counter_increase, parse_field};
 use raft_ctl_core::output::{JSON_VERSION, Seconds};
 use raft_model::NodeId;
 use raft_wire::AdminRequest;
@@ -201,12 +201,9 @@ struct Baseline<'a> {
 }
 
 impl Baseline<'_> {
-    /// Returns a counter's increase per second, or `None` if it was reset, for example by a node
-    /// restart.
+    /// Returns a counter's increase per second.
     fn rate(self, current: &ReportSection, name: &str) -> Option<f64> {
-        let old = parse_field::<f64>(self.previous?, name)?;
-        let new = parse_field::<f64>(current, name)?;
-        (new >= old).then_some((new - old) / self.elapsed_seconds)
+        Some(counter_increase(self.previous?, current, name)? / self.elapsed_seconds)
     }
 }
 
