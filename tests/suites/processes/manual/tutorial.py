@@ -1,10 +1,13 @@
 """Runs the commands of docs/guide/tutorials/tutorial.md from "Three hosts" on. It needs root.
 
+Before the tutorial stops its nodes, this also runs its continuation in docs/guide/how-to/gates.md.
+
     python3 tests/suites/processes/manual/tutorial.py target/debug
 
 Each host is a network namespace and a directory, which stand-ins for ssh and scp enter.
 Every command must succeed, and one that ends in `# prints TEXT` must print that.
 With `# shows TEXT`, its output must contain that.
+With `# fails with TEXT`, it must fail, and its output must contain that.
 """
 
 import os
@@ -15,7 +18,9 @@ import sys
 import tempfile
 from pathlib import Path
 
-PAGE = Path(__file__).resolve().parents[4] / "docs/guide/tutorials/tutorial.md"
+ROOT = Path(__file__).resolve().parents[4]
+TUTORIAL = ROOT / "docs/guide/tutorials/tutorial.md"
+GATES = ROOT / "docs/guide/how-to/gates.md"
 DEADLINE_SECONDS = 600
 
 BEFORE = r"""
@@ -38,7 +43,7 @@ ssh() {
   # Like ssh, this returns only when no process holds the command's output open.
   env -C "$homes/$1" ip netns exec "$1" sh -c "${*:2}" 2>&1 | cat || return
   # A killed node is gone before a reader has typed the next command.
-  while [[ $2 == kill* && -e /proc/$(<"$homes/$1/node.pid") ]]; do sleep 0.1; done
+  while [[ $2 == kill*node.pid* && -e /proc/$(<"$homes/$1/node.pid") ]]; do sleep 0.1; done
 }
 scp() { local to=${!#}; cp "${@:1:$#-1}" "$homes/${to/://}"; }
 expect() { [ "$1" = "$2" ] || { echo "error: it printed '$1' instead of '$2'"; exit 1; }; }
@@ -68,16 +73,20 @@ expect_part "$(raft-ctl -c unnamed.ini -n 3 log verify 2>&1)" "its node had the 
 
 def expect_output(line: re.Match[str]) -> str:
     check = "expect" if line[2] == "prints" else "expect_part"
-    return f'printed=$({line[1]}); {check} "$printed" {shlex.quote(line[3])}'
+    command = f"! {line[1]} 2>&1" if line[2] == "fails with" else line[1]
+    return f'printed=$({command}); {check} "$printed" {shlex.quote(line[3])}'
 
 
 def commands() -> str:
-    _, text = PAGE.read_text().split("\n## Three hosts\n")
+    _, tutorial = TUTORIAL.read_text().split("\n## Three hosts\n")
+    steps, stop = tutorial.split("\n### Stop\n")
+    _, gates = GATES.read_text().split("\n## Try it on three hosts\n")
+    text = steps + gates.split("\n## ")[0] + stop
     script = ""
     for language, block in re.findall(r"```(\w*)\n(.*?)```", text, re.DOTALL):
         assert language in ("ini", "sh"), f"this block wouldn't be tested:\n{block}"
         script += block if language == "sh" else f"echo {shlex.quote(block)} >hosts.ini\n"
-    script, checks = re.subn(r"(?m)^(.*?) +# (prints|shows) (.*)$", expect_output, script)
+    script, checks = re.subn(r"(?m)^(.*?) +# (prints|shows|fails with) (.*)$", expect_output, script)
     assert checks, "the page names no output"
     return script
 
@@ -88,7 +97,7 @@ def main() -> None:
     # In these namespaces the commands reach no other host, and leave no process behind.
     command = ["unshare", "--net", "--pid", "--mount-proc", "--kill-child"]
     command += ["bash", "-euo", "pipefail", "-c", BEFORE + commands() + AFTER, "tutorial"]
-    command += [os.path.abspath(sys.argv[1]), str(PAGE.parents[3] / "raft.ini")]
+    command += [os.path.abspath(sys.argv[1]), str(ROOT / "raft.ini")]
     # No answer comes too late only because the machine is busy.
     patience = ["RAFT_TIMEOUT", "ETCDCTL_COMMAND_TIMEOUT"]
     variables = {"PATH": os.environ["PATH"], **dict.fromkeys(patience, "60s")}
