@@ -76,14 +76,9 @@ fn newest_feature_level_has_a_distinct_version() {
     let previous_version = crate::machine::checkpoint::min_version_for_level(FEATURE_LEVEL - 1);
     assert_ne!(previous_version, FEATURE_LEVEL_SINCE);
 
-    // Until that version is released, the page calls it "next".
-    let row_prefix = format!("| {FEATURE_LEVEL} | ");
-    let release = COMPATIBILITY_DOC
-        .lines()
-        .find_map(|line| line.strip_prefix(&row_prefix)?.split(' ').next());
-    let newest_version = FEATURE_LEVEL_SINCE.strip_suffix(".0").unwrap();
-    let is_released = COMPATIBILITY_DOC.contains(&format!("| {newest_version} (commit "));
-    assert_eq!(release, Some(if is_released { newest_version } else { "next" }));
+    let release = FEATURE_LEVEL_SINCE.strip_suffix(".0").unwrap();
+    let row = format!("| {FEATURE_LEVEL} | {release} ");
+    assert!(COMPATIBILITY_DOC.contains(&row), "the table of feature levels lacks {row:?}");
 }
 
 #[test]
