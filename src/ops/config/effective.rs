@@ -6,35 +6,22 @@ use super::gate::GATE_KEYS;
 use super::keys::KeySpec;
 use super::load::LoadedConfig;
 use super::report::Origin;
-use super::schema::{self, ClientSection, ClusterSection, NodeSection, StorageSection};
+use super::schema::{self, NodeSection};
 use super::tls::TLS_KEYS;
 
 pub(super) fn render(loaded: &LoadedConfig) -> String {
-    let LoadedConfig { config, max_memory, max_script_time, tls, gate, .. } = loaded;
+    let (config, settings) = (&loaded.config, loaded.common_settings());
     let mut writer = IniWriter { text: String::new(), loaded };
-    let cluster = ClusterSection {
-        cluster: config.cluster.clone(),
-        auto_join: loaded.auto_join,
-        form_cluster: loaded.form_cluster,
-        max_feature_level: loaded.max_feature_level,
-        max_archive_age: loaded.max_archive_age,
-    };
-    writer.write_section("Cluster", schema::CLUSTER_KEYS, &cluster);
-    let storage = StorageSection {
-        log: config.storage.clone(),
-        max_memory: *max_memory,
-        maps_all_appends: loaded.maps_all_appends,
-    };
-    writer.write_section("Storage", schema::STORAGE_KEYS, &storage);
-    writer.write_section("Snapshot", schema::SNAPSHOT_KEYS, &config.snapshot);
+    writer.write_section("Cluster", schema::CLUSTER_KEYS, &settings);
+    writer.write_section("Storage", schema::STORAGE_KEYS, &settings);
+    writer.write_section("Snapshot", schema::SNAPSHOT_KEYS, &settings);
     if let Some(requirement) = describe_disk_requirement(config) {
         writer.push_line("");
         writer.push_line(&format!("; Disk of each node: {requirement}."));
     }
-    let client = ClientSection { limits: config.client.clone(), max_script_time: *max_script_time };
-    writer.write_section("Client", schema::CLIENT_KEYS, &client);
-    writer.write_section("Tls", TLS_KEYS, tls);
-    writer.write_section("Gate", GATE_KEYS, gate);
+    writer.write_section("Client", schema::CLIENT_KEYS, &settings);
+    writer.write_section("Tls", TLS_KEYS, loaded.tls());
+    writer.write_section("Gate", GATE_KEYS, loaded.gate());
     writer.write_header("Nodes");
     for node in &config.nodes {
         writer.write_entry(&format!("Node{}", node.id), &node.label);

@@ -8,7 +8,7 @@ use crate::proc_memory::total_memory;
 impl LoadedConfig {
     /// Returns a warning if memory runs out before a node reaches its limit.
     pub(super) fn host_memory_warning(&self) -> Option<Diagnostic> {
-        let limit = self.max_memory?;
+        let limit = self.max_memory()?;
         let total = total_memory()?;
         let message = format!(
             "MaxMemory = {}: this host or cgroup has only {}MiB, so the node would run out of \

@@ -18,8 +18,8 @@ use super::ini::{self, Document, Section, SectionState, normalize_key};
 use super::keys::{KeySpec, ValueKind};
 use super::overrides::{EnvOverrides, FlagOverrides, NODES_VARIABLE, OverrideValue, Overrides};
 use super::report::{DiagnosticReport, Origin, Origins};
-use super::schema::{self, ClientSection, ClusterSection, MaxArchiveAge, StorageSection};
-use super::settings::{Address, ClientConfig, Config, SnapshotConfig};
+use super::schema::{self, IniSettings};
+use super::settings::{Address, Config, SnapshotConfig};
 use super::suspicious_values::{self, SuspiciousValue};
 use super::tls::{TLS_KEYS, TlsConfig};
 use super::unknown_names;
@@ -53,24 +53,10 @@ pub struct LoadedConfig {
     pub warnings: Vec<Diagnostic>,
     /// Paths and names that were probably not meant literally.
     pub(super) suspicious_values: Vec<SuspiciousValue>,
-    /// `AutoJoin`: whether a node with an empty directory joins the cluster by itself.
-    #[doc(hidden)]
-    pub auto_join: bool,
-    /// `FormCluster`: whether empty nodes may bootstrap a new cluster.
-    #[doc(hidden)]
-    pub form_cluster: bool,
-    #[doc(hidden)]
-    pub max_feature_level: Option<u32>,
-    #[doc(hidden)]
-    pub max_archive_age: MaxArchiveAge,
-    /// `Append = mapping`.
-    #[doc(hidden)]
-    pub maps_all_appends: bool,
-    pub(super) max_memory: Option<u64>,
+    /// Its `config` is the original of the public field, which a caller may have changed since.
+    settings: IniSettings,
     pub(super) max_memory_location: Location,
-    pub(super) max_script_time: Duration,
-    pub(super) tls: TlsConfig,
-    pub(super) gate: GateConfig,
+    gate: GateConfig,
     /// The HTTP addresses of the nodes that have one.
     http_addresses: BTreeMap<NodeId, Address>,
     priorities: BTreeMap<NodeId, u16>,
@@ -83,22 +69,36 @@ pub struct LoadedConfig {
 }
 
 impl LoadedConfig {
+    /// The settings with which `node` runs.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn node_settings(&self, node: NodeId) -> IniSettings {
+        IniSettings {
+            stretches_intervals: !self.has_explicit_min_log_size(),
+            http_address: self.http(node).cloned(),
+            priority: self.priority(node),
+            ..self.common_settings()
+        }
+    }
+
+    pub(super) fn common_settings(&self) -> IniSettings {
+        IniSettings { config: self.config.clone(), ..self.settings.clone() }
+    }
+
     /// The node's memory limit in bytes, if configured.
     #[must_use]
     pub const fn max_memory(&self) -> Option<u64> {
-        self.max_memory
+        self.settings.max_memory
     }
 
     /// The CPU time limit for the Lua scripts of one Redis command or transaction.
     #[must_use]
     pub const fn max_script_time(&self) -> Duration {
-        self.max_script_time
+        self.settings.max_script_time
     }
 
     /// Whether the operator has set `MinLogSize`, even if to its default.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn has_explicit_min_log_size(&self) -> bool {
+    pub(super) fn has_explicit_min_log_size(&self) -> bool {
         let is_default =
             self.config.snapshot.min_log_size == SnapshotConfig::default().min_log_size;
         !is_default || self.is_set("Snapshot", "MinLogSize")
@@ -107,7 +107,7 @@ impl LoadedConfig {
     /// The TLS settings.
     #[must_use]
     pub const fn tls(&self) -> &TlsConfig {
-        &self.tls
+        &self.settings.tls
     }
 
     /// The settings of `raft-gate`.
@@ -231,27 +231,13 @@ struct Loader<'a> {
 
 impl Loader<'_> {
     fn run(mut self, overrides: &Overrides) -> Result<LoadedConfig, Diagnostics> {
-        let mut cluster = ClusterSection::default();
-        self.load_section("Cluster", schema::CLUSTER_KEYS, &mut cluster);
-        let ClusterSection { cluster, auto_join, form_cluster, max_feature_level, max_archive_age } =
-            cluster;
-        let mut storage = StorageSection::default();
-        let mut config = Config {
-            cluster,
-            storage: storage.log.clone(),
-            snapshot: SnapshotConfig::default(),
-            client: ClientConfig::default(),
-            nodes: Vec::new(),
-        };
-        self.load_section("Storage", schema::STORAGE_KEYS, &mut storage);
-        let StorageSection { log, max_memory, maps_all_appends } = storage;
-        config.storage = log;
-        self.load_section("Snapshot", schema::SNAPSHOT_KEYS, &mut config.snapshot);
-        let mut client = ClientSection::default();
-        self.load_section("Client", schema::CLIENT_KEYS, &mut client);
-        config.client = client.limits;
-        let mut tls = TlsConfig::default();
-        self.load_section("Tls", TLS_KEYS, &mut tls);
+        let mut settings = IniSettings::default();
+        self.load_section("Cluster", schema::CLUSTER_KEYS, &mut settings);
+        self.load_section("Storage", schema::STORAGE_KEYS, &mut settings);
+        self.load_section("Snapshot", schema::SNAPSHOT_KEYS, &mut settings);
+        self.load_section("Client", schema::CLIENT_KEYS, &mut settings);
+        let IniSettings { config, tls, .. } = &mut settings;
+        self.load_section("Tls", TLS_KEYS, tls);
         let mut gate = GateConfig::default();
         self.load_section("Gate", GATE_KEYS, &mut gate);
         // A label is a node's name in the node list.
@@ -266,7 +252,7 @@ impl Loader<'_> {
         unknown_names::report_variables(&self.environment, &labels, &mut self.report);
         tls.names.hosts = config.nodes.iter().map(|node| (node.id, node.host.clone())).collect();
         validate::check_constraints(
-            &config,
+            config,
             &tls.names,
             self.listed_node_count,
             &self.origins,
@@ -279,18 +265,11 @@ impl Loader<'_> {
         let warnings = self.report.finish()?;
         let Loader { suspicious_values, origins, http_addresses, priorities, .. } = self;
         Ok(LoadedConfig {
-            config,
+            config: settings.config.clone(),
             warnings,
             suspicious_values,
-            auto_join,
-            form_cluster,
-            max_feature_level,
-            max_archive_age,
-            maps_all_appends,
-            max_memory,
+            settings,
             max_memory_location,
-            max_script_time: client.max_script_time,
-            tls,
             gate,
             http_addresses,
             priorities,

@@ -37,8 +37,7 @@ pub use load::{LoadedConfig, find_default_file, load, parse};
 pub use overrides::NODES_VARIABLE;
 pub use overrides::Overrides;
 pub use reference::reference;
-pub use schema::MaxArchiveAge;
-pub use schema::default_max_script_time;
+pub use schema::{IniSettings, MaxArchiveAge};
 pub use settings::AUTO_LOG_RATIO;
 pub use settings::{
     Address, ClientConfig, ClusterConfig, Config, ListenAddress, NodeConfig, Role, SnapshotConfig,

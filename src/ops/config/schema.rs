@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use raft_model::{MAX_ENTRY_BYTES, NodeId};
 
+pub(super) use self::cluster::CLUSTER_KEYS;
 pub use self::cluster::MaxArchiveAge;
-pub(super) use self::cluster::{CLUSTER_KEYS, ClusterSection};
 use super::keys::{KeyDefault, KeySpec, ValueKind};
 use super::settings::{
-    AUTO_LOG_RATIO, Address, ClientConfig, ListenAddress, NodeConfig, Role, SnapshotConfig,
-    StorageConfig, SyncPolicy,
+    AUTO_LOG_RATIO, Address, ClientConfig, ClusterConfig, Config, ListenAddress, NodeConfig, Role,
+    SnapshotConfig, StorageClass, StorageConfig, SyncPolicy,
 };
+use super::tls::TlsConfig;
 use super::values;
 
 const KIB: u64 = 1 << 10;
@@ -39,19 +40,70 @@ pub(super) const SEGMENT_RESERVE_BYTES: u64 = MAX_ENTRY_BYTES as u64 + MIB;
 /// single entry with several values.
 const MAX_VALUE_BYTES: u64 = MAX_ENTRY_BYTES as u64 / 2;
 
-/// The values of `[Storage]`: the log settings and the memory limit.
-#[derive(Clone, Debug)]
-pub(super) struct StorageSection {
-    pub(super) log: StorageConfig,
-    pub(super) max_memory: Option<u64>,
-    pub(super) maps_all_appends: bool,
+/// All that raft.ini sets for one node.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[allow(missing_docs, reason = "a field's key describes it")]
+pub struct IniSettings {
+    /// The values in the stable structs, which can't gain fields.
+    pub config: Config,
+    pub tls: TlsConfig,
+    pub auto_join: bool,
+    pub form_cluster: bool,
+    pub max_feature_level: Option<u32>,
+    pub max_archive_age: MaxArchiveAge,
+    pub maps_all_appends: bool,
+    pub max_memory: Option<u64>,
+    pub max_script_time: Duration,
+    /// Whether snapshot intervals may be stretched under load, because `MinLogSize` isn't set.
+    pub stretches_intervals: bool,
+    pub http_address: Option<Address>,
+    pub priority: u16,
 }
 
-pub(super) const STORAGE_KEYS: &[KeySpec<StorageSection>] = &[
+/// Copies values from the second argument to the first.
+type CopyValues = fn(&mut IniSettings, &IniSettings);
+
+/// The keys that SIGHUP changes, as the event `reloaded` names them.
+const RELOADABLE_KEYS: &[(&str, CopyValues)] = &[
+    ("limits for clients", |ini, new| {
+        ini.config.client.clone_from(&new.config.client);
+        ini.max_script_time = new.max_script_time;
+    }),
+    ("AutoJoin", |ini, new| ini.auto_join = new.auto_join),
+    ("MaxArchiveAge", |ini, new| ini.max_archive_age = new.max_archive_age),
+    ("MaxFeatureLevel", |ini, new| ini.max_feature_level = new.max_feature_level),
+    ("MaxMemory", |ini, new| ini.max_memory = new.max_memory),
+    ("Priority", |ini, new| ini.priority = new.priority),
+    ("ShutdownTimeout", |ini, new| {
+        ini.config.cluster.shutdown_timeout = new.config.cluster.shutdown_timeout;
+    }),
+    ("addresses", |ini, new| ini.config.nodes.clone_from(&new.config.nodes)),
+];
+
+impl IniSettings {
+    /// Takes `[Tls]` and the reloadable keys from `new`. Returns a description for the operator.
+    pub fn reload(&mut self, new: IniSettings, local_id: NodeId) -> String {
+        let has_node_changed = self.config.node_by_id(local_id) != new.config.node_by_id(local_id);
+        self.tls.clone_from(&new.tls);
+        RELOADABLE_KEYS.iter().for_each(|(_, copy)| copy(self, &new));
+        // Operators turn `FormCluster` off in a running cluster, and it is only for the next start.
+        let new = IniSettings { form_cluster: self.form_cluster, ..new };
+        let needs_restart = has_node_changed || *self != new;
+        let names: Vec<&str> = RELOADABLE_KEYS.iter().map(|(name, _)| *name).collect();
+        let (last, others) = names.split_last().expect("some keys are reloadable");
+        let remark = if needs_restart { "; other changes need a restart" } else { "" };
+        format!("the new {} and {last} are in force{remark}", others.join(", "))
+    }
+}
+
+pub(super) const STORAGE_KEYS: &[KeySpec<IniSettings>] = &[
     KeySpec {
         name: "SegmentSize",
         default: KeyDefault::Text("64MiB"),
-        kind: ValueKind::PageAlignedSize(|storage| &mut storage.log.segment_size, 16 * MIB..=GIB),
+        kind: ValueKind::PageAlignedSize(
+            |ini| &mut ini.config.storage.segment_size,
+            16 * MIB..=GIB,
+        ),
         doc: "The maximum size of a log file. A node preallocates the open file and two spares, \
               which are smaller while the log is short.",
     },
@@ -60,10 +112,10 @@ pub(super) const STORAGE_KEYS: &[KeySpec<StorageSection>] = &[
         default: KeyDefault::Text("always"),
         kind: ValueKind::Choice {
             choices: &["always", "none"],
-            store: |storage, index| {
-                storage.log.sync = [SyncPolicy::Always, SyncPolicy::None][index];
+            store: |ini, index| {
+                ini.config.storage.sync = [SyncPolicy::Always, SyncPolicy::None][index];
             },
-            selected_index: |storage| usize::from(storage.log.sync == SyncPolicy::None),
+            selected_index: |ini| usize::from(ini.config.storage.sync == SyncPolicy::None),
         },
         doc: "Whether writes are synced to disk before they are acknowledged. With `none`, a power \
               failure may lose acknowledged writes, so use it only for data that you can recreate.",
@@ -73,8 +125,8 @@ pub(super) const STORAGE_KEYS: &[KeySpec<StorageSection>] = &[
         default: KeyDefault::Text("auto"),
         kind: ValueKind::Choice {
             choices: &["auto", "mapping"],
-            store: |storage, index| storage.maps_all_appends = index == 1,
-            selected_index: |storage| usize::from(storage.maps_all_appends),
+            store: |ini, index| ini.maps_all_appends = index == 1,
+            selected_index: |ini| usize::from(ini.maps_all_appends),
         },
         doc: "How entries reach a log file. `auto` copies short appends into the file's memory \
               mapping, and writes the others with `pwritev`. `mapping` copies all of them, which \
@@ -84,7 +136,7 @@ pub(super) const STORAGE_KEYS: &[KeySpec<StorageSection>] = &[
     KeySpec {
         name: "MinFreeSpace",
         default: KeyDefault::Text("256MiB"),
-        kind: ValueKind::Size(|storage| &mut storage.log.min_free_space, 0..=TIB),
+        kind: ValueKind::Size(|ini| &mut ini.config.storage.min_free_space, 0..=TIB),
         doc: "The disk space that the log and the snapshots leave free. Writes that would need it \
               are rejected.",
     },
@@ -93,21 +145,21 @@ pub(super) const STORAGE_KEYS: &[KeySpec<StorageSection>] = &[
         default: KeyDefault::Absent("80 % of the host's or cgroup's memory"),
         kind: ValueKind::Text {
             allowed: "64MiB..64TiB",
-            store: |storage, text| {
-                values::parse_max_memory(text).map(|bytes| storage.max_memory = Some(bytes))
+            store: |ini, text| {
+                values::parse_max_memory(text).map(|bytes| ini.max_memory = Some(bytes))
             },
-            format: |storage| storage.max_memory.map(values::format_size),
+            format: |ini| ini.max_memory.map(values::format_size),
         },
         doc: "The node's [memory limit](limits.md#memory). Set it if other programs on the host \
               need much memory. With `raft --all`, the default is divided among the nodes.",
     },
 ];
 
-pub(super) const SNAPSHOT_KEYS: &[KeySpec<SnapshotConfig>] = &[
+pub(super) const SNAPSHOT_KEYS: &[KeySpec<IniSettings>] = &[
     KeySpec {
         name: "MinLogSize",
         default: KeyDefault::Text("64MiB"),
-        kind: ValueKind::Size(|snapshot| &mut snapshot.min_log_size, MIB..=TIB),
+        kind: ValueKind::Size(|ini| &mut ini.config.snapshot.min_log_size, MIB..=TIB),
         doc: "The minimum log size that triggers a snapshot. On a volume that is too small for \
               such a log, snapshots are taken earlier. Unless you set this key, they are taken \
               [later under load](limits.md#disk) on a volume with ample space.",
@@ -117,8 +169,10 @@ pub(super) const SNAPSHOT_KEYS: &[KeySpec<SnapshotConfig>] = &[
         default: KeyDefault::Text("auto"),
         kind: ValueKind::Text {
             allowed: "auto or 1..1000",
-            store: |snapshot, text| parse_log_ratio(text).map(|ratio| snapshot.log_ratio = ratio),
-            format: |snapshot| match snapshot.log_ratio {
+            store: |ini, text| {
+                parse_log_ratio(text).map(|ratio| ini.config.snapshot.log_ratio = ratio)
+            },
+            format: |ini| match ini.config.snapshot.log_ratio {
                 AUTO_LOG_RATIO => Some("auto".to_owned()),
                 ratio => Some(ratio.to_string()),
             },
@@ -131,7 +185,7 @@ pub(super) const SNAPSHOT_KEYS: &[KeySpec<SnapshotConfig>] = &[
     KeySpec {
         name: "KeepEntries",
         default: KeyDefault::Text("0"),
-        kind: ValueKind::Count(|snapshot| &mut snapshot.keep_entries, 0..=1_000_000_000),
+        kind: ValueKind::Count(|ini| &mut ini.config.snapshot.keep_entries, 0..=1_000_000_000),
         doc: "How many log entries a node retains from before the older of its two snapshots, if \
               the volume has enough free space. Entries can be large, so prefer MaxLagSize, which \
               is a limit in bytes.",
@@ -139,14 +193,14 @@ pub(super) const SNAPSHOT_KEYS: &[KeySpec<SnapshotConfig>] = &[
     KeySpec {
         name: "MaxLagSize",
         default: KeyDefault::Text("128MiB"),
-        kind: ValueKind::Size(|snapshot| &mut snapshot.max_lag_size, 0..=TIB),
+        kind: ValueKind::Size(|ini| &mut ini.config.snapshot.max_lag_size, 0..=TIB),
         doc: "The leader retains up to this much log for a lagging follower or continuous backup. \
               A follower that is further behind receives a snapshot.",
     },
     KeySpec {
         name: "MaxAge",
         default: KeyDefault::Text("24h"),
-        kind: ValueKind::Duration(|snapshot| &mut snapshot.max_age, SECOND..=YEAR),
+        kind: ValueKind::Duration(|ini| &mut ini.config.snapshot.max_age, SECOND..=YEAR),
         doc: "A snapshot is taken when the last one is this old, if anything has changed.",
     },
 ];
@@ -159,36 +213,29 @@ fn parse_log_ratio(text: &str) -> Result<u64, String> {
     ratio.ok_or_else(|| "must be auto or 1..1000".to_owned())
 }
 
-/// The values of `[Client]`: the [`ClientConfig`] limits and the script time limit.
-#[derive(Clone, Debug)]
-pub(super) struct ClientSection {
-    pub(super) limits: ClientConfig,
-    pub(super) max_script_time: Duration,
-}
-
-pub(super) const CLIENT_KEYS: &[KeySpec<ClientSection>] = &[
+pub(super) const CLIENT_KEYS: &[KeySpec<IniSettings>] = &[
     KeySpec {
         name: "MaxConnections",
         default: KeyDefault::Text("1000"),
-        kind: ValueKind::Count(|client| &mut client.limits.max_connections, 1..=1_000_000),
+        kind: ValueKind::Count(|ini| &mut ini.config.client.max_connections, 1..=1_000_000),
         doc: "The maximum number of connected clients. Each takes a file descriptor.",
     },
     KeySpec {
         name: "MaxValueSize",
         default: KeyDefault::Text("1MiB"),
-        kind: ValueKind::Size(|client| &mut client.limits.max_value_size, KIB..=MAX_VALUE_BYTES),
+        kind: ValueKind::Size(|ini| &mut ini.config.client.max_value_size, KIB..=MAX_VALUE_BYTES),
         doc: "The maximum size of a value.",
     },
     KeySpec {
         name: "RequestTimeout",
         default: KeyDefault::Text("5s"),
-        kind: ValueKind::Duration(|client| &mut client.limits.request_timeout, millis(10)..=HOUR),
+        kind: ValueKind::Duration(|ini| &mut ini.config.client.request_timeout, millis(10)..=HOUR),
         doc: "The timeout for requests that don't specify their own.",
     },
     KeySpec {
         name: "MaxScriptTime",
         default: KeyDefault::Text("2s"),
-        kind: ValueKind::Duration(|client| &mut client.max_script_time, millis(10)..=MINUTE),
+        kind: ValueKind::Duration(|ini| &mut ini.max_script_time, millis(10)..=MINUTE),
         doc: "The CPU time limit for the [scripts](redis.md#scripts) of one command or \
               transaction, excluding the commands that they call. A script that exceeds it has no \
               effect. Other writes wait meanwhile, up to the gate's `Timeout`.",
@@ -347,52 +394,80 @@ pub(super) const NODE_KEYS: &[KeySpec<NodeSection>] = &[
     },
 ];
 
-impl Default for StorageConfig {
-    fn default() -> StorageConfig {
-        StorageSection::default().log
-    }
-}
-
-impl Default for StorageSection {
-    fn default() -> StorageSection {
-        let log = StorageConfig { segment_size: 0, sync: SyncPolicy::Always, min_free_space: 0 };
-        with_defaults(
-            StorageSection { log, max_memory: None, maps_all_appends: false },
-            STORAGE_KEYS,
-        )
-    }
-}
-
-impl Default for SnapshotConfig {
-    fn default() -> SnapshotConfig {
-        let blank = SnapshotConfig {
+impl Default for IniSettings {
+    fn default() -> IniSettings {
+        // These are placeholders. The actual defaults come from the keys.
+        let cluster = ClusterConfig {
+            debug: false,
+            name: String::new(),
+            cluster_id: None,
+            election_timeout: Duration::ZERO,
+            heartbeat_interval: Duration::ZERO,
+            pre_vote: false,
+            check_quorum: false,
+            lease_reads: false,
+            shutdown_timeout: Duration::ZERO,
+            storage_class: StorageClass::File,
+            data_directory: PathBuf::new(),
+            max_inflight_bytes: 0,
+            max_batch_bytes: 0,
+            max_unpersisted_bytes: 0,
+            recent_bytes: 0,
+            node_count: None,
+        };
+        let storage =
+            StorageConfig { segment_size: 0, sync: SyncPolicy::Always, min_free_space: 0 };
+        let snapshot = SnapshotConfig {
             min_log_size: 0,
             log_ratio: 0,
             keep_entries: 0,
             max_lag_size: 0,
             max_age: Duration::ZERO,
         };
-        with_defaults(blank, SNAPSHOT_KEYS)
+        let client =
+            ClientConfig { max_connections: 0, max_value_size: 0, request_timeout: Duration::ZERO };
+        let blank = IniSettings {
+            config: Config { cluster, storage, snapshot, client, nodes: Vec::new() },
+            tls: TlsConfig::default(),
+            auto_join: false,
+            form_cluster: false,
+            max_feature_level: None,
+            max_archive_age: MaxArchiveAge::Unset,
+            maps_all_appends: false,
+            max_memory: None,
+            max_script_time: Duration::ZERO,
+            stretches_intervals: false,
+            http_address: None,
+            priority: 0,
+        };
+        [CLUSTER_KEYS, STORAGE_KEYS, SNAPSHOT_KEYS, CLIENT_KEYS]
+            .into_iter()
+            .fold(blank, with_defaults)
+    }
+}
+
+impl Default for ClusterConfig {
+    fn default() -> ClusterConfig {
+        IniSettings::default().config.cluster
+    }
+}
+
+impl Default for StorageConfig {
+    fn default() -> StorageConfig {
+        IniSettings::default().config.storage
+    }
+}
+
+impl Default for SnapshotConfig {
+    fn default() -> SnapshotConfig {
+        IniSettings::default().config.snapshot
     }
 }
 
 impl Default for ClientConfig {
     fn default() -> ClientConfig {
-        ClientSection::default().limits
+        IniSettings::default().config.client
     }
-}
-
-impl Default for ClientSection {
-    fn default() -> ClientSection {
-        let limits =
-            ClientConfig { max_connections: 0, max_value_size: 0, request_timeout: Duration::ZERO };
-        with_defaults(ClientSection { limits, max_script_time: Duration::ZERO }, CLIENT_KEYS)
-    }
-}
-
-/// Returns the default of `MaxScriptTime`.
-pub fn default_max_script_time() -> Duration {
-    ClientSection::default().max_script_time
 }
 
 /// Overwrites the placeholder values in `target` with the defaults from `keys`, so that each

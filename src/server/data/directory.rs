@@ -16,7 +16,7 @@ use raft_model::{
     Boot, BootstrapEntry, ClusterId, Epoch, Incarnation, LogTime, Member, PermissionEntries,
     Provenance, SnapshotId, StoredCommit,
 };
-use raft_ops::config::{Config, NodeConfig, StorageClass, SyncPolicy};
+use raft_ops::config::{Config, IniSettings, NodeConfig, StorageClass, SyncPolicy};
 use raft_state::machine::custom::{describe_machine, split_machine_name};
 use raft_storage::{
     Disk, EmptyDirectory, FileSystemType, LoadedSnapshot, MemoryDisk, OpenOptions, OpenOutcome,
@@ -124,13 +124,13 @@ const IN_MEMORY_RESTORE_ERROR: &str = "--restore doesn't work with InMemoryStora
 /// Opens the data directory of `node`. `random` provides the incarnation and salts of a new
 /// directory. `restore_path` is the snapshot file from which to restore a new cluster.
 pub(crate) fn open(
-    config: &Config,
-    maps_all_appends: bool,
+    settings: &IniSettings,
     node: &NodeConfig,
     machine_type: MachineType,
     random: (u128, u64),
     restore_path: Option<&Path>,
 ) -> Result<OpenedDirectory, ExitReason> {
+    let config = &settings.config;
     let started_at = Instant::now();
     let (result, path) = match config.cluster.storage_class {
         StorageClass::File => {
@@ -141,7 +141,7 @@ pub(crate) fn open(
                     RealDisk,
                     config,
                     open_options(config, node, random),
-                    maps_all_appends,
+                    settings.maps_all_appends,
                     &path,
                     restore_path,
                     type_and_sink,

@@ -402,7 +402,7 @@ impl EventLoop {
                 return;
             }
         };
-        let mut settings = NodeSettings::from_loaded(loaded, *local_id);
+        let mut settings = NodeSettings::new(loaded.node_settings(*local_id));
         fit_to_host(&mut settings, *nodes_on_host);
         if self.server.reload(settings, credentials) {
             (self.resources.reload.certificate_watcher, self.resources.reload.certificate_check) =
@@ -448,8 +448,8 @@ impl EventLoop {
 
 /// Adapts the settings to the open file limit and to the host's memory.
 pub(super) fn fit_to_host(settings: &mut NodeSettings, nodes_on_host: u64) {
-    settings.fd_warning = clamp_max_connections(settings.client_config_mut());
-    settings.max_memory = memory::effective_limit(settings.max_memory, nodes_on_host);
+    settings.fd_warning = clamp_max_connections(&mut settings.ini.config.client);
+    settings.ini.max_memory = memory::effective_limit(settings.ini.max_memory, nodes_on_host);
 }
 
 /// Returns the time since the host booted. This clock keeps running while the host is suspended, so

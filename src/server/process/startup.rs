@@ -74,7 +74,7 @@ impl StartOptions {
     ) -> StartOptions {
         StartOptions {
             machine_type,
-            settings: NodeSettings::from_loaded(loaded, local_id),
+            settings: NodeSettings::new(loaded.node_settings(local_id)),
             local_id,
             nodes_on_host: 1,
             config_path,
@@ -214,9 +214,9 @@ fn build_event_loop(
     let mut service_manager = prepare_process(options.settings.config(), &signals)?;
     event_loop::fit_to_host(&mut options.settings, options.nodes_on_host);
     let certificate_watcher =
-        CertificateWatcher::new(options.settings.tls.clone(), options.local_id, Time::ZERO);
+        CertificateWatcher::new(options.settings.ini.tls.clone(), options.local_id, Time::ZERO);
     let credentials = certificates::load_credentials(
-        &options.settings.tls,
+        &options.settings.ini.tls,
         &options.settings.config().cluster.name,
         options.local_id,
     )
@@ -310,7 +310,7 @@ fn build_banner(
         directory: opened.path.clone(),
         disk_requirement: config::describe_disk_requirement(config),
         listen_address,
-        tls: options.settings.tls.mode,
+        tls: options.settings.ini.tls.mode,
         recovery_notes: opened.recovery_notes.clone(),
         recovery_time: opened.elapsed,
         replay_entries,
@@ -325,7 +325,7 @@ fn open_with_http(
     signals: &mut Signals,
     service_manager: &mut ServiceManager,
 ) -> Result<(OpenedDirectory, HttpServer), ExitReason> {
-    let listeners = listen_for_http(options.settings.http_address.as_ref(), signals)?;
+    let listeners = listen_for_http(options.settings.ini.http_address.as_ref(), signals)?;
     let open = |activity: &StartupActivity| {
         open_or_repair(options, node, signals, service_manager, activity)
     };
@@ -438,7 +438,7 @@ fn open_or_repair(
         service_manager.notify_ready();
         let repairer = StartupRepair {
             config,
-            auth: certificates::client_auth(&options.settings.tls, options.local_id)?,
+            auth: certificates::client_auth(&options.settings.ini.tls, options.local_id)?,
             node,
             machine_type: options.machine_type.clone(),
             directory: absolute_data_path(config, node),
@@ -463,8 +463,7 @@ fn open_directory(
     let config = options.settings.config();
     let incarnation_and_seed = (rand::random(), rand::random());
     let opened = open(
-        config,
-        options.settings.maps_all_appends,
+        &options.settings.ini,
         node,
         options.machine_type.clone(),
         incarnation_and_seed,
@@ -478,7 +477,8 @@ fn open_directory(
             Err(ExitReason::Configuration(FORM_WITH_CLUSTER_ID_ERROR.to_owned()))
         }
         DataDirectory::Blank(_)
-            if options.bootstrap_mode == BootstrapMode::Quorum && options.settings.auto_join =>
+            if options.bootstrap_mode == BootstrapMode::Quorum
+                && options.settings.ini.auto_join =>
         {
             Err(ExitReason::Configuration(FORM_WITH_AUTO_JOIN_ERROR.to_owned()))
         }

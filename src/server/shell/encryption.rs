@@ -75,7 +75,7 @@ impl<I: Io> Server<I> {
     /// Existing connections keep their original certificates as long as those are still accepted.
     /// Outbound connections are replaced if the new mode requires a different transport.
     pub(crate) fn set_credentials(&mut self, credentials: Option<Credentials>) {
-        let mode = self.settings.tls.mode;
+        let mode = self.settings.ini.tls.mode;
         self.tls.configure(mode, credentials, &self.connections, &mut self.logger);
         let wants_tls = self.tls.is_outbound_enabled();
         let (mut rejected_ids, mut handshaking_ids) = (Vec::new(), Vec::new());

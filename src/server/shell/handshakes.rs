@@ -204,7 +204,7 @@ impl<I: Io> Server<I> {
             state_machine,
             max_memory: self.memory.advertised_limit(),
             priority: self.priority.advertised(),
-            max_feature_level: self.settings.max_feature_level,
+            max_feature_level: self.settings.ini.max_feature_level,
             join_request: self.join_policy.join_request(&self.phase, self.settings.config()),
             identity: self.identity_tags(recipient),
             snapshot_window: self

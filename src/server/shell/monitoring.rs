@@ -43,7 +43,7 @@ impl<I: Io> Server<I> {
             status: driver.map_or_else(|| self.status_before_bootstrap(), |driver| driver.status()),
             lag: driver.map_or((0, Duration::ZERO), |driver| driver.apply_lag()),
             needed_memory: driver.map(|driver| driver.estimated_memory()),
-            max_memory: self.settings.max_memory,
+            max_memory: self.settings.ini.max_memory,
             pending_writes: driver.map_or(0, |driver| driver.pending_work().proposal_count),
             metrics: driver.map(|driver| driver.metrics()),
             certificate_expiry: validity.map(|validity| validity.expires_at()),

@@ -31,7 +31,8 @@ impl<I: Io> Server<I> {
             return false;
         }
         let old = self.settings.clone();
-        let needs_restart = self.settings.reload(new, self.local_id);
+        let detail = self.settings.ini.reload(new.ini, self.local_id);
+        self.settings.fd_warning = new.fd_warning;
         // Make `dial_members` update the addresses, although the membership hasn't changed.
         self.dialer.clear_configuration();
         if self.phase.is_serving() {
@@ -41,13 +42,6 @@ impl<I: Io> Server<I> {
         }
         if !self.is_at_client_limit() {
             self.notify_driver(DriverInput::ClientsFull(false));
-        }
-        let mut detail =
-            "the new limits for clients, AutoJoin, MaxArchiveAge, MaxFeatureLevel, MaxMemory, \
-             Priority, ShutdownTimeout and addresses are in force"
-                .to_owned();
-        if needs_restart {
-            detail += "; other changes need a restart";
         }
         self.logger.log(LogEvent::Reloaded, &detail);
         self.warn_of_fd_limit();
@@ -69,20 +63,20 @@ impl<I: Io> Server<I> {
         if self.settings.fd_client_limit() != old.fd_client_limit() {
             self.report_fd_limit();
         }
-        if self.memory.set(self.settings.max_memory) {
+        if self.memory.set(self.settings.ini.max_memory) {
             self.redo_handshakes(MEMORY_LIMIT_CHANGED);
         }
         self.configure_driver();
-        self.join_policy.set_auto_join(&mut self.phase, self.settings.auto_join);
+        self.join_policy.set_auto_join(&mut self.phase, self.settings.ini.auto_join);
         // All peers need to know, since any of them may become the leader.
-        if self.settings.max_feature_level != old.max_feature_level {
+        if self.settings.ini.max_feature_level != old.ini.max_feature_level {
             self.record_local_feature_levels();
             self.redo_handshakes("MaxFeatureLevel has changed");
         }
-        if self.settings.priority != old.priority {
+        if self.settings.ini.priority != old.ini.priority {
             // Without connections, there is no handshake to repeat.
             if self.connections.is_empty() {
-                self.priority.set_advertised(self.settings.priority);
+                self.priority.set_advertised(self.settings.ini.priority);
             }
             self.report_local_priority();
         }
@@ -98,14 +92,14 @@ impl<I: Io> Server<I> {
     pub(super) fn report_local_priority(&mut self) {
         self.notify_driver(DriverInput::Priority {
             node: self.local_id,
-            priority: self.settings.priority,
+            priority: self.settings.ini.priority,
         });
     }
 
     /// Notifies the peers if this node's priority or its fitness to lead has changed.
     pub(super) fn update_advertised_priority(&mut self) {
         let is_fit_to_lead = self.driver().is_none_or(Driver::is_eligible_leader);
-        let priority = if is_fit_to_lead { self.settings.priority } else { 0 };
+        let priority = if is_fit_to_lead { self.settings.ini.priority } else { 0 };
         if self.priority.update(self.now, priority) {
             self.redo_handshakes("the priority has changed");
         }
@@ -117,7 +111,7 @@ impl<I: Io> Server<I> {
         self.record_feature_levels(
             local_node.member,
             local_node.feature_level,
-            self.settings.max_feature_level,
+            self.settings.ini.max_feature_level,
         );
     }
 

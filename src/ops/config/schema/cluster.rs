@@ -1,26 +1,14 @@
 //! The key definitions of the `[Cluster]` section.
 
 use std::num::NonZeroU32;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use raft_model::MAX_ENTRY_BYTES;
 
-use super::{GIB, HOUR, KIB, MIB, MINUTE, millis, with_defaults};
+use super::{GIB, HOUR, IniSettings, KIB, MIB, MINUTE, millis};
 use crate::config::keys::{KeyDefault, KeySpec, ValueKind};
-use crate::config::settings::{ClusterConfig, StorageClass};
+use crate::config::settings::StorageClass;
 use crate::config::values;
-
-/// The values of `[Cluster]`. `cluster` has a stable public type that can't gain fields, so the
-/// remaining settings are stored next to it.
-#[derive(Clone, Debug)]
-pub(in crate::config) struct ClusterSection {
-    pub(in crate::config) cluster: ClusterConfig,
-    pub(in crate::config) auto_join: bool,
-    pub(in crate::config) form_cluster: bool,
-    pub(in crate::config) max_feature_level: Option<u32>,
-    pub(in crate::config) max_archive_age: MaxArchiveAge,
-}
 
 /// When a node reports that the continuous backup is out of date.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -39,11 +27,11 @@ pub enum MaxArchiveAge {
 /// The lower bound of `MaxArchiveAge`. An archiver reports every 2 s.
 const MIN_ARCHIVE_AGE: Duration = Duration::from_secs(10);
 
-pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
+pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<IniSettings>] = &[
     KeySpec {
         name: "Debug",
         default: KeyDefault::Text("False"),
-        kind: ValueKind::Bool(|section| &mut section.cluster.debug),
+        kind: ValueKind::Bool(|ini| &mut ini.config.cluster.debug),
         doc: "Enables debug logging.",
     },
     KeySpec {
@@ -51,10 +39,10 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
         default: KeyDefault::Text(crate::config::DEFAULT_NAME),
         kind: ValueKind::Text {
             allowed: "1..64 bytes of text",
-            store: |section, text| {
-                values::parse_cluster_name(text).map(|name| section.cluster.name = name)
+            store: |ini, text| {
+                values::parse_cluster_name(text).map(|name| ini.config.cluster.name = name)
             },
-            format: |section| Some(section.cluster.name.clone()),
+            format: |ini| Some(ini.config.cluster.name.clone()),
         },
         doc: "Nodes reject peers with another name, which keeps clusters apart if addresses are \
               mixed up.",
@@ -64,10 +52,10 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
         default: KeyDefault::Absent("random"),
         kind: ValueKind::Text {
             allowed: "32 hexadecimal digits, not all 0",
-            store: |section, text| {
-                values::parse_cluster_id(text).map(|id| section.cluster.cluster_id = Some(id))
+            store: |ini, text| {
+                values::parse_cluster_id(text).map(|id| ini.config.cluster.cluster_id = Some(id))
             },
-            format: |section| section.cluster.cluster_id.map(|id| id.to_string()),
+            format: |ini| ini.config.cluster.cluster_id.map(|id| id.to_string()),
         },
         doc: "Nodes, gates and `raft-ctl` reject a cluster with another id. If this key is set, a \
               cluster bootstraps only when all nodes are up.",
@@ -75,7 +63,7 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
     KeySpec {
         name: "AutoJoin",
         default: KeyDefault::Text("False"),
-        kind: ValueKind::Bool(|section| &mut section.auto_join),
+        kind: ValueKind::Bool(|ini| &mut ini.auto_join),
         doc: "A node with an empty directory [joins by \
               itself](../how-to/membership.md#nodes-that-join-by-themselves), as a new member or as a \
               replacement.",
@@ -83,7 +71,7 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
     KeySpec {
         name: "FormCluster",
         default: KeyDefault::Text("True"),
-        kind: ValueKind::Bool(|section| &mut section.form_cluster),
+        kind: ValueKind::Bool(|ini| &mut ini.form_cluster),
         doc: "Allows nodes with empty data directories to bootstrap a new cluster. Turn it off \
               once your cluster exists, so that nodes with [unmounted \
               volumes](../how-to/recovery.md#missing-volumes) can't start a second one. `--restore` \
@@ -94,13 +82,13 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
         default: KeyDefault::Absent("no limit"),
         kind: ValueKind::Text {
             allowed: "a whole number from 1",
-            store: |section, text| {
+            store: |ini, text| {
                 let level: NonZeroU32 =
                     text.parse().map_err(|_| "must be a whole number from 1")?;
-                section.max_feature_level = Some(level.get());
+                ini.max_feature_level = Some(level.get());
                 Ok(())
             },
-            format: |section| section.max_feature_level.map(|level| level.to_string()),
+            format: |ini| ini.max_feature_level.map(|level| level.to_string()),
         },
         doc: "Caps the cluster's feature level, so that you can \
               [downgrade](../how-to/upgrade.md#downgrade) after an upgrade. The lowest value \
@@ -111,8 +99,8 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
         default: KeyDefault::Absent("1m, once an archiver has reported since the node's start"),
         kind: ValueKind::Text {
             allowed: "off, or a duration from 10s",
-            store: |section, text| {
-                section.max_archive_age =
+            store: |ini, text| {
+                ini.max_archive_age =
                     match values::parse_duration(text) {
                         _ if text.eq_ignore_ascii_case("off") => MaxArchiveAge::Off,
                         Some(age) if age >= MIN_ARCHIVE_AGE => MaxArchiveAge::Limit(age),
@@ -123,7 +111,7 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
                     };
                 Ok(())
             },
-            format: |section| match section.max_archive_age {
+            format: |ini| match ini.max_archive_age {
                 MaxArchiveAge::Unset => None,
                 MaxArchiveAge::Limit(age) => Some(values::format_duration(age)),
                 MaxArchiveAge::Off => Some("off".to_owned()),
@@ -137,7 +125,7 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
         name: "ElectionTimeout",
         default: KeyDefault::Text("500ms"),
         kind: ValueKind::Duration(
-            |section| &mut section.cluster.election_timeout,
+            |ini| &mut ini.config.cluster.election_timeout,
             millis(10)..=HOUR,
         ),
         doc: "A follower starts an election when the leader is silent for this long, or at once if \
@@ -148,7 +136,7 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
         name: "HeartbeatInterval",
         default: KeyDefault::Text("50ms"),
         kind: ValueKind::Duration(
-            |section| &mut section.cluster.heartbeat_interval,
+            |ini| &mut ini.config.cluster.heartbeat_interval,
             millis(1)..=MINUTE,
         ),
         doc: "The longest time between the leader's heartbeats.",
@@ -156,20 +144,20 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
     KeySpec {
         name: "PreVote",
         default: KeyDefault::Text("True"),
-        kind: ValueKind::Bool(|section| &mut section.cluster.pre_vote),
+        kind: ValueKind::Bool(|ini| &mut ini.config.cluster.pre_vote),
         doc: "A node starts an election only if it could win, so a returning node doesn't disrupt \
               the leader. If this is off, every failover takes 1 to 2 election timeouts.",
     },
     KeySpec {
         name: "CheckQuorum",
         default: KeyDefault::Text("True"),
-        kind: ValueKind::Bool(|section| &mut section.cluster.check_quorum),
+        kind: ValueKind::Bool(|ini| &mut ini.config.cluster.check_quorum),
         doc: "A leader that loses contact with the majority for an election timeout steps down.",
     },
     KeySpec {
         name: "LeaseReads",
         default: KeyDefault::Text("False"),
-        kind: ValueKind::Bool(|section| &mut section.cluster.lease_reads),
+        kind: ValueKind::Bool(|ini| &mut ini.config.cluster.lease_reads),
         doc: "Lets the leader serve reads without contacting a majority, for Redis clients and \
               `--consistency lease`. This is safe only if the hosts' clock rates differ by at most \
               10 %, and no clock stops (as it may in a paused virtual machine). Failover after a \
@@ -180,7 +168,7 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
         name: "ShutdownTimeout",
         default: KeyDefault::Text("5s"),
         kind: ValueKind::Duration(
-            |section| &mut section.cluster.shutdown_timeout,
+            |ini| &mut ini.config.cluster.shutdown_timeout,
             millis(100)..=HOUR,
         ),
         doc: "How long a stopping node may take to transfer leadership and finish pending requests.",
@@ -190,11 +178,12 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
         default: KeyDefault::Text("FileStorage"),
         kind: ValueKind::Choice {
             choices: &["FileStorage", "InMemoryStorage"],
-            store: |section, index| {
-                section.cluster.storage_class = [StorageClass::File, StorageClass::Memory][index];
+            store: |ini, index| {
+                ini.config.cluster.storage_class =
+                    [StorageClass::File, StorageClass::Memory][index];
             },
-            selected_index: |section| {
-                usize::from(section.cluster.storage_class == StorageClass::Memory)
+            selected_index: |ini| {
+                usize::from(ini.config.cluster.storage_class == StorageClass::Memory)
             },
         },
         doc: "With `InMemoryStorage`, a restarted node has no data and joins as a new member.",
@@ -202,13 +191,13 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
     KeySpec {
         name: "DataDirectory",
         default: KeyDefault::Text("./datasets/raft"),
-        kind: ValueKind::Directory(|section| &mut section.cluster.data_directory),
+        kind: ValueKind::Directory(|ini| &mut ini.config.cluster.data_directory),
         doc: "Node N keeps its files in the subdirectory N.",
     },
     KeySpec {
         name: "MaxInflightBytes",
         default: KeyDefault::Text("16MiB"),
-        kind: ValueKind::Size(|section| &mut section.cluster.max_inflight_bytes, 64 * KIB..=GIB),
+        kind: ValueKind::Size(|ini| &mut ini.config.cluster.max_inflight_bytes, 64 * KIB..=GIB),
         doc: "The maximum size of unacknowledged entries or snapshot chunks per follower. To \
               saturate a link, set at least bandwidth * round-trip time, on the nodes at both \
               ends.",
@@ -216,7 +205,7 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
     KeySpec {
         name: "MaxBatchBytes",
         default: KeyDefault::Text("4MiB"),
-        kind: ValueKind::Size(|section| &mut section.cluster.max_batch_bytes, 64 * KIB..=256 * MIB),
+        kind: ValueKind::Size(|ini| &mut ini.config.cluster.max_batch_bytes, 64 * KIB..=256 * MIB),
         doc: "The maximum size of the entries that are synced together. SegmentSize must be at \
               least 9MiB larger.",
     },
@@ -224,7 +213,7 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
         name: "MaxUnpersistedBytes",
         default: KeyDefault::Text("64MiB"),
         kind: ValueKind::Size(
-            |section| &mut section.cluster.max_unpersisted_bytes,
+            |ini| &mut ini.config.cluster.max_unpersisted_bytes,
             MAX_ENTRY_BYTES as u64..=16 * GIB,
         ),
         doc: "Further writes wait while this much is waiting to be written to disk. It must be at \
@@ -233,7 +222,7 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
     KeySpec {
         name: "RecentBytes",
         default: KeyDefault::Text("64MiB"),
-        kind: ValueKind::Size(|section| &mut section.cluster.recent_bytes, MIB..=64 * GIB),
+        kind: ValueKind::Size(|ini| &mut ini.config.cluster.recent_bytes, MIB..=64 * GIB),
         doc: "The size of the in-memory cache of recent log entries, capped at MaxMemory / 8. A \
               watch can't start at an entry that has left the cache. The revision history for etcd \
               clients may use the same amount of memory again.",
@@ -243,55 +232,14 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
         default: KeyDefault::Absent("unchecked"),
         kind: ValueKind::Text {
             allowed: "the number of nodes in [Nodes]",
-            store: |section, text| {
+            store: |ini, text| {
                 let count =
                     values::parse_count(text).ok_or("must be the number of nodes in [Nodes]")?;
-                section.cluster.node_count = Some(count);
+                ini.config.cluster.node_count = Some(count);
                 Ok(())
             },
-            format: |section| section.cluster.node_count.map(|count| count.to_string()),
+            format: |ini| ini.config.cluster.node_count.map(|count| count.to_string()),
         },
         doc: "The file is rejected if [Nodes] lists a different number of nodes.",
     },
 ];
-
-impl Default for ClusterConfig {
-    fn default() -> ClusterConfig {
-        ClusterSection::default().cluster
-    }
-}
-
-impl Default for ClusterSection {
-    fn default() -> ClusterSection {
-        // These values are placeholders, which `with_defaults` replaces with the defaults in
-        // `CLUSTER_KEYS`.
-        let cluster = ClusterConfig {
-            debug: false,
-            name: String::new(),
-            cluster_id: None,
-            election_timeout: Duration::ZERO,
-            heartbeat_interval: Duration::ZERO,
-            pre_vote: false,
-            check_quorum: false,
-            lease_reads: false,
-            shutdown_timeout: Duration::ZERO,
-            storage_class: StorageClass::File,
-            data_directory: PathBuf::new(),
-            max_inflight_bytes: 0,
-            max_batch_bytes: 0,
-            max_unpersisted_bytes: 0,
-            recent_bytes: 0,
-            node_count: None,
-        };
-        with_defaults(
-            ClusterSection {
-                cluster,
-                auto_join: false,
-                form_cluster: true,
-                max_feature_level: None,
-                max_archive_age: MaxArchiveAge::Unset,
-            },
-            CLUSTER_KEYS,
-        )
-    }
-}

@@ -169,9 +169,10 @@ fn every_key_sets_its_field() {
     assert_eq!(cluster.data_directory, Path::new("/var/lib/raft"));
     assert_eq!((cluster.max_inflight_bytes, cluster.max_batch_bytes), (1 << 20, 2 << 20));
     assert_eq!((cluster.max_unpersisted_bytes, cluster.recent_bytes), (32 << 20, 128 << 20));
-    assert!(loaded.auto_join && !loaded.form_cluster);
-    assert_eq!(loaded.max_feature_level, Some(9));
-    assert_eq!(loaded.max_archive_age, MaxArchiveAge::Limit(Duration::from_secs(300)));
+    let settings = loaded.common_settings();
+    assert!(settings.auto_join && !settings.form_cluster);
+    assert_eq!(settings.max_feature_level, Some(9));
+    assert_eq!(settings.max_archive_age, MaxArchiveAge::Limit(Duration::from_secs(300)));
     let storage = StorageConfig {
         segment_size: 16 << 20,
         sync: SyncPolicy::None,
@@ -277,14 +278,37 @@ fn effective_config_round_trips() {
     for text in [ORIGINAL_INI, SHIPPED_INI, ALL_KEYS_INI] {
         let loaded_config = load(text).unwrap();
         let reloaded = load(&loaded_config.effective()).unwrap();
-        assert_eq!(loaded_config.config, reloaded.config);
-        assert_eq!(loaded_config.max_memory(), reloaded.max_memory());
-        assert_eq!(loaded_config.max_script_time(), reloaded.max_script_time());
+        let node2 = NodeId::new(2).unwrap();
+        assert_eq!(loaded_config.node_settings(node2), reloaded.node_settings(node2));
         assert_eq!(loaded_config.gate(), reloaded.gate());
-        assert_eq!(loaded_config.tls(), reloaded.tls());
-        let http =
-            |loaded: &LoadedConfig| NodeId::new(2).and_then(|node2| loaded.http(node2).cloned());
-        assert_eq!(http(&loaded_config), http(&reloaded));
+    }
+}
+
+#[test]
+fn reload_takes_the_reloadable_keys_and_reports_changes_of_the_others() {
+    let id = NodeId::new(1).unwrap();
+    let settings = |keys: &str| {
+        let text = format!("[Nodes]\nNode1 = A\n[Node.A]\nHost = 127.0.0.1\nPort = 7001\n{keys}");
+        load(&text).unwrap().node_settings(id)
+    };
+    let reloadable = "Priority = 3\n[Cluster]\nAutoJoin = on\nMaxArchiveAge = off\n\
+        MaxFeatureLevel = 1\nShutdownTimeout = 1s\n[Storage]\nMaxMemory = 1GiB\n\
+        [Client]\nMaxConnections = 1\nMaxScriptTime = 1s\n[Tls]\nMode = allow";
+    let in_force = "the new limits for clients, AutoJoin, MaxArchiveAge, MaxFeatureLevel, \
+        MaxMemory, Priority, ShutdownTimeout and addresses are in force";
+    let restart = "; other changes need a restart";
+    for (keys, is_taken, remark) in [
+        (reloadable, true, ""),
+        ("Listen = 0.0.0.0", true, restart),
+        ("Http = 127.0.0.1:7101", false, restart),
+        ("[Cluster]\nName = other", false, restart),
+        ("[Storage]\nAppend = mapping", false, restart),
+        ("[Snapshot]\nMinLogSize = 64MiB", false, restart),
+        ("[Cluster]\nFormCluster = off", false, ""),
+    ] {
+        let mut running = settings("");
+        assert_eq!(running.reload(settings(keys), id), format!("{in_force}{remark}"), "{keys}");
+        assert_eq!(running, settings(if is_taken { keys } else { "" }), "{keys}");
     }
 }
 

@@ -55,14 +55,14 @@ impl JoinPolicy {
             _ => None,
         };
         // A node that restores a backup may always bootstrap.
-        let can_bootstrap = settings.can_bootstrap || restore_info.is_some();
+        let can_bootstrap = settings.ini.form_cluster || restore_info.is_some();
         let mut plan = build_bootstrap_plan(settings.config(), mode, restore_info, machine_type);
         plan.join_only |= !can_bootstrap;
         JoinPolicy {
             local_member,
             plan,
             seed_address,
-            auto_join: settings.auto_join,
+            auto_join: settings.ini.auto_join,
             can_bootstrap,
             has_seen_restored_cluster: false,
             auto_join_record: None,

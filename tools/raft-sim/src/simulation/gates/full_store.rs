@@ -72,7 +72,8 @@ impl Simulation {
             if self.is_running(host_id)
                 && let Some(server) = &mut self.hosts[host_id].server
             {
-                server.update_settings(|settings| settings.max_memory = Some(MEMORY_LIMIT_BYTES));
+                server
+                    .update_settings(|settings| settings.ini.max_memory = Some(MEMORY_LIMIT_BYTES));
                 self.schedule_iteration(host_id, self.now);
             }
         }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use raft_consensus::Raft;
 use raft_model::Index;
-use raft_ops::config::TlsMode;
+use raft_ops::config::{IniSettings, TlsMode};
 use raft_server::{
     BootstrapMode, DataDirectory, INCONSISTENT_MACHINE_REASON, NodeSettings, Readiness, Server,
     WorkerReport, open_on_disk,
@@ -109,13 +109,14 @@ impl Simulation {
         let auto_join_mode = self.scenario.auto_join_mode();
         let bootstrap_mode =
             if auto_join_mode.is_some() { &BootstrapMode::AllNodes } else { &host.bootstrap_mode };
-        let mut settings = NodeSettings::new(host.config.clone());
-        settings.auto_join = auto_join_mode.is_some() || self.scenario.accident().is_some();
+        let mut ini = IniSettings { config: host.config.clone(), ..IniSettings::default() };
+        ini.auto_join = auto_join_mode.is_some() || self.scenario.accident().is_some();
         if auto_join_mode == Some(AutoJoinMode::WithoutCertificates) {
-            settings.tls.mode = TlsMode::Allow;
+            ini.tls.mode = TlsMode::Allow;
         }
-        settings.stretches_intervals = true;
-        settings.priority = self.scenario.node_priority(host.node_index());
+        ini.stretches_intervals = true;
+        ini.priority = self.scenario.node_priority(host.node_index());
+        let settings = NodeSettings::new(ini);
         let server = Server::new(io, settings, None, host.node_id, &directory, bootstrap_mode);
         host.server = Some(Box::new(server));
         host.process.data_directory = Some(directory);
