@@ -72,12 +72,6 @@ impl Histogram {
         buckets.find(|(_, count)| *count > 0).map(|(bound, _)| Duration::from_nanos(bound))
     }
 
-    /// Appends the `# HELP` and `# TYPE` lines of a histogram metric.
-    pub fn write_header(metric: Metric, output: &mut String) {
-        let Metric { name, help } = metric;
-        write!(output, "# HELP {name} {help}\n# TYPE {name} histogram\n").expect(INFALLIBLE_WRITE);
-    }
-
     /// Appends the samples.
     pub fn write_samples(&self, metric: Metric, labels: &Labels, output: &mut String) {
         let (name, labels) = (metric.name, labels.to_string());
@@ -114,7 +108,7 @@ mod tests {
             histogram.record(Duration::from_micros(micros));
         }
         let mut output = String::new();
-        let metric = Metric::new("x_seconds", "How long x takes.");
+        let metric = Metric::new("", "x_seconds", "How long x takes.");
         histogram.write_samples(metric, &Labels::default().with("node", 1), &mut output);
         let lines: Vec<&str> = output.lines().collect();
         // The other 3 lines are the `+Inf` bucket, the sum and the count.
@@ -136,7 +130,11 @@ mod tests {
     #[test]
     fn unlabeled_histogram_has_only_le_label() {
         let mut output = String::new();
-        Histogram::default().write_samples(Metric::new("x", "X."), &Labels::default(), &mut output);
+        Histogram::default().write_samples(
+            Metric::new("", "x", "X."),
+            &Labels::default(),
+            &mut output,
+        );
         assert!(output.starts_with("x_bucket{le=\"0.000025\"} 0\n"), "{output}");
         assert!(output.ends_with("x_sum 0\nx_count 0\n"), "{output}");
     }

@@ -11,10 +11,9 @@ use std::time::Instant;
 use raft_client::Client;
 use raft_model::{AuditActor, AuditKind, AuditRecord, Time};
 use raft_ops::daemon::{AuditThrottle, log_rejection};
+use raft_ops::metrics::Metric;
 use raft_state::kv::is_valid_name;
 use raft_wire::{AdminRequest, MAX_AUDIT_RECORDS};
-
-use crate::metrics::Metric;
 
 /// The reasons for a failed login.
 pub(crate) const UNKNOWN_TOKEN: &str = "no user has this token";
@@ -105,18 +104,10 @@ pub(crate) fn report_to_node(client: &mut Client) {
     }
 }
 
-pub(crate) fn metrics() -> Vec<Metric> {
+pub(crate) fn metrics() -> Vec<(Metric, u64)> {
     let [denied_requests, failed_logins] = lock_audit_log().totals;
     vec![
-        (
-            "denied_requests_total",
-            "Requests that were denied for lack of a permission.",
-            denied_requests,
-        ),
-        (
-            "failed_logins_total",
-            "Tokens, passwords and certificates that were rejected.",
-            failed_logins,
-        ),
+        (Metric::GATE_DENIED_REQUESTS, denied_requests),
+        (Metric::GATE_FAILED_LOGINS, failed_logins),
     ]
 }

@@ -13,10 +13,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use raft_client::ClientAuth;
 use raft_client::tls::{ServerCertificate, Validity};
 use raft_ops::config::{self, CertificateNames, LoadedConfig, Overrides};
+use raft_ops::metrics::Metric;
 use signal_hook::consts::SIGHUP;
 
 use crate::exit::ExitReason;
-use crate::metrics::Metric;
 
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -140,33 +140,16 @@ impl GateCredentials {
 }
 
 /// Returns metrics about the expiry of the gate's certificates. There are none without TLS.
-pub(crate) fn certificate_metrics() -> Vec<Metric> {
+pub(crate) fn certificate_metrics() -> Vec<(Metric, u64)> {
     let Some(credentials) = CREDENTIALS.get() else { return Vec::new() };
-    let descriptors = [
-        (
-            "client_certificate_end_timestamp_seconds",
-            "When the certificate for the cluster, or one of its CAs, expires, in seconds since \
-             1970.",
-        ),
-        (
-            "server_certificate_end_timestamp_seconds",
-            "When the certificate for clients, or a CA in its file, expires, in seconds since \
-             1970.",
-        ),
-    ];
-    let expiry_metrics = descriptors.into_iter().zip(credentials.validity_periods()).filter_map(
-        |((name, help), validity)| {
-            let expiry = validity?.expires_at().duration_since(UNIX_EPOCH).ok()?;
-            Some((name, help, expiry.as_secs()))
-        },
-    );
-    let mut metrics: Vec<Metric> = expiry_metrics.collect();
+    let expiries = [Metric::GATE_CLIENT_CERTIFICATE_EXPIRY, Metric::GATE_SERVER_CERTIFICATE_EXPIRY];
+    let expiries = expiries.into_iter().zip(credentials.validity_periods());
+    let mut metrics = Vec::from_iter(expiries.filter_map(|(metric, validity)| {
+        Some((metric, validity?.expires_at().duration_since(UNIX_EPOCH).ok()?.as_secs()))
+    }));
     if !metrics.is_empty() {
-        metrics.push((
-            "ending_certificates",
-            "Certificates of the gate that expire soon or are invalid.",
-            credentials.expiry_warnings().len() as u64,
-        ));
+        metrics
+            .push((Metric::GATE_ENDING_CERTIFICATES, credentials.expiry_warnings().len() as u64));
     }
     metrics
 }

@@ -1,19 +1,13 @@
-//! The metric type and formatting that the gate's Redis and etcd front ends share.
+//! Formats the gate's metrics, and measures its CPU time.
 
 use std::fs;
 use std::time::Duration;
 
-/// The name, help text and value of a metric. Counter names end in `_total`.
-pub(crate) type Metric = (&'static str, &'static str, u64);
+use raft_ops::metrics::Metric;
 
 /// Formats metrics in the Prometheus text format.
-pub(crate) fn format_prometheus(metrics: &[Metric]) -> String {
-    let format_metric = |(name, help, value): &Metric| {
-        let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
-        let name = format!("raft_gate_{name}");
-        format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n")
-    };
-    metrics.iter().map(format_metric).collect()
+pub(crate) fn format_prometheus(metrics: &[(Metric, u64)]) -> String {
+    metrics.iter().map(|(metric, value)| format!("{metric}\n{} {value}\n", metric.name)).collect()
 }
 
 /// The CPU time of this process in user mode and in the kernel; see proc_pid_stat(5).

@@ -1,4 +1,4 @@
-//! Process metrics from the OS, named as in the official Prometheus client libraries.
+//! Process metrics from the OS.
 
 use std::fs;
 use std::time::Duration;
@@ -8,25 +8,18 @@ use raft_ops::proc_memory::resident_bytes;
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 
-const RESIDENT_MEMORY: Metric =
-    Metric::new("process_resident_memory_bytes", "Resident memory size in bytes.");
-const CPU_SECONDS: Metric =
-    Metric::new("process_cpu_seconds_total", "Total user and system CPU time spent in seconds.");
-const OPEN_FDS: Metric = Metric::new("process_open_fds", "Number of open file descriptors.");
-const MAX_FDS: Metric = Metric::new("process_max_fds", "Maximum number of open file descriptors.");
-
 /// Returns the metrics of this process. A value is `None` if the OS doesn't provide it.
 pub(super) fn metrics() -> [(Metric, Option<MetricValue>); 4] {
     [
-        (RESIDENT_MEMORY, resident_bytes().map(MetricValue::Integer)),
+        (Metric::RESIDENT_MEMORY, resident_bytes().map(MetricValue::Integer)),
         (
-            CPU_SECONDS,
+            Metric::CPU_SECONDS,
             Duration::try_from(clock_gettime(ClockId::ProcessCPUTime))
                 .ok()
                 .map(MetricValue::Duration),
         ),
-        (OPEN_FDS, open_file_count().map(MetricValue::Integer)),
-        (MAX_FDS, getrlimit(Resource::Nofile).current.map(MetricValue::Integer)),
+        (Metric::OPEN_FDS, open_file_count().map(MetricValue::Integer)),
+        (Metric::MAX_FDS, getrlimit(Resource::Nofile).current.map(MetricValue::Integer)),
     ]
 }
 

@@ -8,6 +8,7 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 
+use raft_ops::metrics::Metric;
 use raft_test_cluster::harness::{
     Cluster, ClusterSpec, TestVolume, WAIT_TIMEOUT, node_label, repo_path, wait_for, wait_until,
 };
@@ -218,6 +219,17 @@ fn http_metrics_are_superset_of_ctl_metrics() {
         ["etcd_network_peer_round_trip_time_seconds_count", "etcd_network_peer_sent_failures_total"]
     {
         sample_value(&page, &format!("{name}{{To=\"{other}\"}}"));
+    }
+}
+
+#[test]
+fn node_exports_all_its_metrics_in_the_table() {
+    let monitored = MonitoredCluster::start(1);
+    monitored.wait_until_ready(1);
+    let pages = monitored.get_ok(1, "/metrics") + &monitored.get_ok(1, "/metrics?names=etcd");
+    for metric in Metric::ALL.iter().filter(|metric| !metric.name.starts_with("raft_gate_")) {
+        let is_only_in_ctl = metric.name == Metric::CLIENT_CERTIFICATE_EXPIRY.name;
+        assert_ne!(pages.contains(&metric.to_string()), is_only_in_ctl, "{metric}");
     }
 }
 

@@ -1,42 +1,19 @@
-//! Generates the names and descriptions of metrics.md from the metrics' definitions.
+//! Generates the names and descriptions of metrics.md from the table in `raft_ops::metrics`.
 
-use super::page::{Rows, check_tables, name_rows};
-use super::tokens::{
-    Tokens, find_groups, functions_mentioning, name_literal, string_literal, tokenize_sources,
-};
+use std::collections::BTreeMap;
 
-/// Parses `"name", "help", ...`. The help is empty unless it is a literal.
-fn parse_definition(prefix: &str, definition: &Tokens) -> Option<(String, Vec<String>)> {
-    let [name, _, help, ..] = &definition[..] else { return None };
-    Some((
-        format!("{prefix}{}", name_literal(name)?),
-        vec![string_literal(help).unwrap_or_default()],
-    ))
-}
+use raft_ops::metrics::Metric;
+
+use super::page::{Rows, check_tables};
 
 #[test]
 fn metrics_page_is_up_to_date() {
-    let mut definitions = Vec::new();
-    for (_, tokens) in tokenize_sources(&["src/ops/", "src/server/", "tools/raft-ctl/src/"]) {
-        definitions.extend(find_groups(&tokens, &[&["Metric"], &[":"], &[":"], &["new"], &["("]]));
-        definitions.extend(find_groups(&tokens, &[&["status_metric"], &["("]]));
+    let mut sections: BTreeMap<&str, Rows> = BTreeMap::new();
+    for Metric { heading, name, help, .. } in Metric::ALL {
+        // For etcd's names, the page gives the equivalent metric instead.
+        let cells = if name.starts_with("etcd_") { Vec::new() } else { vec![(*help).to_owned()] };
+        let duplicate = sections.entry(heading).or_default().insert((*name).to_owned(), cells);
+        assert_eq!(duplicate, None, "{name} is defined twice");
     }
-    let (etcd_rows, node_rows): (Rows, Rows) = definitions
-        .iter()
-        .filter_map(|definition| parse_definition("", definition))
-        .partition(|(name, _)| name.starts_with("etcd_"));
-    let mut gate_rows = Rows::new();
-    for (_, tokens) in tokenize_sources(&["tools/raft-gate/src/"]) {
-        let functions = functions_mentioning(&tokens, &["Metric", "format_prometheus"]);
-        let tuples = find_groups(&functions, &[&["("]]);
-        gate_rows.extend(tuples.iter().filter_map(|tuple| parse_definition("raft_gate_", tuple)));
-    }
-    check_tables(
-        "metrics.md",
-        vec![
-            ("## Node metrics", node_rows),
-            ("## Metrics under etcd's names", name_rows(etcd_rows.into_keys())),
-            ("## Gate metrics", gate_rows),
-        ],
-    );
+    check_tables("metrics.md", sections.into_iter().collect());
 }

@@ -1,4 +1,4 @@
-//! Finds calls, functions and string literals among the tokens of source files.
+//! Finds calls and string literals among the tokens of source files.
 
 use std::iter;
 
@@ -72,20 +72,6 @@ pub(super) fn find_groups(tokens: &[TokenTree], pattern: &[&[&str]]) -> Vec<Toke
         }
     });
     groups
-}
-
-/// Returns the tokens of all functions whose signature or body mentions one of `identifiers`.
-pub(super) fn functions_mentioning(tokens: &[TokenTree], identifiers: &[&str]) -> Tokens {
-    let mut functions = Vec::new();
-    walk(tokens, &mut |rest| {
-        if is_any(&rest[0], &["fn"])
-            && let Some(end) = rest.iter().position(|token| is_any(token, &["{", ";"]))
-            && mentions(&rest[..=end], identifiers)
-        {
-            functions.extend_from_slice(&rest[..=end]);
-        }
-    });
-    functions
 }
 
 /// Returns the text of a string literal, with continued lines joined.

@@ -14,10 +14,7 @@ use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
 use raft_ctl_core::output::{Output, Seconds};
 use raft_model::NodeId;
-use raft_ops::metrics::{
-    ARCHIVE_AGE, CERTIFICATE_EXPIRY, CLIENT_CERTIFICATE_EXPIRY, HEALTH_PROBLEM, Labels, Metric,
-    MetricValue, NODE_METRICS, NodeObservation, Sample, UP, VERSION_INFO, problem_samples,
-};
+use raft_ops::metrics::{Labels, Metric, MetricValue, NodeObservation, Sample, problem_samples};
 use serde::{Serialize, Serializer};
 
 use super::health;
@@ -53,36 +50,34 @@ pub(super) fn collect_metrics(
     context: &Context,
 ) -> Vec<(Metric, Vec<Sample>)> {
     let is_up = |node: &QueriedNode| MetricValue::Integer(u64::from(node.status().is_some()));
-    let up_samples =
-        cluster.listed_nodes().map(|node| UP.sample(node_labels(cluster, node), is_up(node)));
-    let mut metrics = vec![(UP, Vec::from_iter(up_samples))];
-    for family in NODE_METRICS {
+    let up_samples = cluster
+        .listed_nodes()
+        .map(|node| Metric::UP.sample(node_labels(cluster, node), is_up(node)));
+    let mut metrics = vec![(Metric::UP, Vec::from_iter(up_samples))];
+    for metric in Metric::of_status() {
         let node_samples = cluster.listed_nodes().filter_map(|node| {
             let status = node.status()?;
             let round_trip =
                 cluster.peer_report(Some(status.node.id)).and_then(|peer| peer.round_trip);
             let (lag_entries, lag_time) = cluster.lag(status);
             let observation = NodeObservation { status, lag_entries, lag_time, round_trip };
-            Some(
-                family
-                    .metric
-                    .sample(node_labels(cluster, node), (family.extract_value)(&observation)?),
-            )
+            Some(metric.sample(node_labels(cluster, node), metric.value(&observation)?))
         });
-        metrics.push((family.metric, node_samples.collect()));
+        metrics.push((metric, node_samples.collect()));
     }
-    metrics.push((CERTIFICATE_EXPIRY, certificate_expiry_samples(cluster).collect()));
+    metrics.push((Metric::CERTIFICATE_EXPIRY, certificate_expiry_samples(cluster).collect()));
     let client_expiry = context.auth.validity().as_ref().and_then(expiry_timestamp);
-    let client_expiry =
-        client_expiry.map(|expiry| CLIENT_CERTIFICATE_EXPIRY.sample(Labels::default(), expiry));
-    metrics.push((CLIENT_CERTIFICATE_EXPIRY, Vec::from_iter(client_expiry)));
+    let client_expiry = client_expiry
+        .map(|expiry| Metric::CLIENT_CERTIFICATE_EXPIRY.sample(Labels::default(), expiry));
+    metrics.push((Metric::CLIENT_CERTIFICATE_EXPIRY, Vec::from_iter(client_expiry)));
     let age = archive_age(cluster, context);
-    let age = age.map(|age| ARCHIVE_AGE.sample(Labels::default(), MetricValue::Duration(age)));
-    metrics.push((ARCHIVE_AGE, Vec::from_iter(age)));
-    metrics.push((VERSION_INFO, version_samples(cluster).collect()));
+    let age =
+        age.map(|age| Metric::ARCHIVE_AGE.sample(Labels::default(), MetricValue::Duration(age)));
+    metrics.push((Metric::ARCHIVE_AGE, Vec::from_iter(age)));
+    metrics.push((Metric::VERSION_INFO, version_samples(cluster).collect()));
     let issues = health::all_issues(cluster, context).into_iter();
     let issues = issues.map(|issue| (issue.code, issue.node.and_then(NodeId::new)));
-    metrics.push((HEALTH_PROBLEM, problem_samples(issues).collect()));
+    metrics.push((Metric::HEALTH_PROBLEM, problem_samples(issues).collect()));
     metrics.retain(|(_, samples)| !samples.is_empty());
     metrics
 }
@@ -107,7 +102,7 @@ fn is_node_id_owner(cluster: &ClusterStatus, node: &QueriedNode) -> bool {
 fn certificate_expiry_samples(cluster: &ClusterStatus) -> impl Iterator<Item = Sample> {
     cluster.listed_nodes().filter_map(|node| {
         let expiry = expiry_timestamp(node.certificate.as_ref()?.validity())?;
-        Some(CERTIFICATE_EXPIRY.sample(node_labels(cluster, node), expiry))
+        Some(Metric::CERTIFICATE_EXPIRY.sample(node_labels(cluster, node), expiry))
     })
 }
 
@@ -118,7 +113,7 @@ fn expiry_timestamp(validity: &Validity) -> Option<MetricValue> {
 fn version_samples(cluster: &ClusterStatus) -> impl Iterator<Item = Sample> {
     cluster.listed_nodes().filter_map(|node| {
         let labels = node_labels(cluster, node).with("version", &node.status()?.version);
-        Some(VERSION_INFO.sample(labels, MetricValue::Integer(1)))
+        Some(Metric::VERSION_INFO.sample(labels, MetricValue::Integer(1)))
     })
 }
 

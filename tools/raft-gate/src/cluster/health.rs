@@ -19,9 +19,8 @@ use raft_client::{
 };
 use raft_model::NodeId;
 use raft_model::events::HealthCode;
+use raft_ops::metrics::Metric;
 use raft_wire::{HealthReason, StatusReply};
-
-use crate::metrics::Metric;
 
 /// How long a node may take to report its leader after a request to the leader has failed.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_millis(500);
@@ -250,9 +249,9 @@ impl ClusterHealth {
         self.lock_state().has_reached_leader
     }
 
-    pub(crate) fn writable_metric(&self) -> Metric {
+    pub(crate) fn writable_metric(&self) -> (Metric, u64) {
         let is_writable = self.check_writable().is_ok();
-        ("writable", "Whether a client can write through the gate.", u64::from(is_writable))
+        (Metric::GATE_WRITABLE, u64::from(is_writable))
     }
 
     pub(crate) fn record_success(&self) {

@@ -4,9 +4,10 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use raft_ops::metrics::Metric;
+
 use super::api::ApiState;
 use super::quota::Quota;
-use crate::metrics::Metric;
 
 /// The counters since startup, and the sources of the gauges.
 pub(crate) struct EtcdMetrics {
@@ -32,32 +33,23 @@ impl EtcdMetrics {
 
     /// Formats the metrics for the Redis `INFO` command.
     pub(crate) fn format_info(&self) -> String {
-        self.collect().iter().map(|(name, _, value)| format!("{name}:{value}\r\n")).collect()
+        let lines = self.collect().map(|(metric, value)| {
+            format!("{}:{value}\r\n", metric.name.trim_start_matches("raft_gate_"))
+        });
+        lines.concat()
     }
 
-    pub(crate) fn collect(&self) -> [Metric; 6] {
+    pub(crate) fn collect(&self) -> [(Metric, u64); 6] {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let connection_count = self.connections.in_use();
         let watch_count = self.api.watches.count();
         [
-            ("etcd_connections", "Open connections of etcd clients.", connection_count as u64),
-            ("etcd_watches", "Watches of etcd clients.", watch_count as u64),
-            (
-                "etcd_connections_total",
-                "Connections of etcd clients that were accepted.",
-                load(&self.accepted_connections),
-            ),
-            (
-                "etcd_refused_connections_total",
-                "Connections of etcd clients that were rejected because there were too many.",
-                load(&self.rejected_connections),
-            ),
-            ("etcd_requests_total", "Requests of etcd clients.", load(&self.requests)),
-            (
-                "etcd_errors_total",
-                "Requests of etcd clients that failed with an error.",
-                load(&self.errors),
-            ),
+            (Metric::GATE_ETCD_CONNECTIONS, connection_count as u64),
+            (Metric::GATE_ETCD_WATCHES, watch_count as u64),
+            (Metric::GATE_ETCD_ACCEPTED_CONNECTIONS, load(&self.accepted_connections)),
+            (Metric::GATE_ETCD_REFUSED_CONNECTIONS, load(&self.rejected_connections)),
+            (Metric::GATE_ETCD_REQUESTS, load(&self.requests)),
+            (Metric::GATE_ETCD_ERRORS, load(&self.errors)),
         ]
     }
 }

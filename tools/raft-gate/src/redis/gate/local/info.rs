@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use raft_commands::redis::Reply;
 use raft_commands::redis::table::REDIS_VERSION;
+use raft_ops::metrics::Metric;
 
 use super::LocalContext;
 use super::health::{info_error, replication_info};
@@ -116,30 +117,18 @@ pub(crate) fn render_metrics(clients: &Clients, env: &Environment) -> String {
     let counters = clients.counters();
     let uptime_secs = env.uptime().as_secs();
     let mut metrics = vec![
-        ("connected_clients", "Open connections.", clients.len() as u64),
+        (Metric::GATE_CONNECTED_CLIENTS, clients.len() as u64),
         env.health().writable_metric(),
-        ("uptime_seconds", "Time since the gate started.", uptime_secs),
-        ("connections_total", "Connections that were accepted.", counters.connections),
-        (
-            "refused_connections_total",
-            "Connections rejected because of the connection limit.",
-            counters.rejected_connections,
-        ),
-        (
-            "refused_logins_total",
-            "Logins rejected because the token was wrong.",
-            counters.rejected_logins,
-        ),
-        ("commands_total", "Commands received from clients.", counters.commands),
-        ("errors_total", "Commands that returned an error.", counters.errors),
-        (
-            "changes_total",
-            "Write batches sent to the cluster, one log entry each.",
-            counters.write_batches,
-        ),
-        ("reads_total", "Read batches sent to the cluster.", counters.read_batches),
-        ("input_bytes_total", "Bytes received from clients.", counters.input_bytes),
-        ("output_bytes_total", "Bytes sent to clients.", counters.output_bytes),
+        (Metric::GATE_UPTIME_SECONDS, uptime_secs),
+        (Metric::GATE_ACCEPTED_CONNECTIONS, counters.connections),
+        (Metric::GATE_REFUSED_CONNECTIONS, counters.rejected_connections),
+        (Metric::GATE_REFUSED_LOGINS, counters.rejected_logins),
+        (Metric::GATE_COMMANDS, counters.commands),
+        (Metric::GATE_ERRORS, counters.errors),
+        (Metric::GATE_CHANGES, counters.write_batches),
+        (Metric::GATE_READS, counters.read_batches),
+        (Metric::GATE_INPUT_BYTES, counters.input_bytes),
+        (Metric::GATE_OUTPUT_BYTES, counters.output_bytes),
     ];
     metrics.extend(env.settings().etcd_metrics.iter().flat_map(|etcd| etcd.collect()));
     format_prometheus(&[metrics, audit::metrics(), certificate_metrics()].concat())
