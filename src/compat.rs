@@ -10,16 +10,17 @@ pub use {
     raft_archive as archive, raft_kv_server as kv_server,
     raft_ops::{allocator, limit_huge_pages_at_start},
 };
+#[cfg(feature = "node")]
+pub use {
+    raft_cli::repair,
+    raft_consensus as raft,
+    raft_ops::{daemon, metrics},
+    raft_server::{self as node, identity, replay},
+};
 #[cfg(feature = "etcd")]
 pub use {
     raft_commands::etcd,
     raft_state::{enumerations, messages, shared_messages},
-};
-#[cfg(feature = "node")]
-pub use {
-    raft_consensus as raft,
-    raft_ops::{daemon, metrics},
-    raft_server::{self as node, identity, repair, replay},
 };
 
 /// The storage crate, with the names that the `raft-ctl` of release 0.1 uses.

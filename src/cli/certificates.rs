@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::SystemTime;
 
 use log::Level;
-use raft_client::tls::{CertificateName, CertificateSubject, Credentials, TlsFiles};
+use raft_net::tls::{CertificateName, CertificateSubject, Credentials, TlsFiles};
 use raft_ops::config::{LoadedConfig, NodeConfig, TlsMode};
 use raft_ops::daemon::{LineQueue, disable_core_dumps};
 

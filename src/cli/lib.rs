@@ -1,5 +1,5 @@
 //! The `raft` command line, for any state machine: options, help, and the process supervisor behind
-//! `--all`.
+//! `--all`. The [`repair`] of a corrupt log is here too, because it needs both the server and a client.
 //!
 //! Programs use this crate as `raft_node::cli`. It is never on the request path, so it is compiled
 //! without optimization.
@@ -13,6 +13,7 @@ mod args;
 mod certificates;
 mod exit;
 mod local_host;
+pub mod repair;
 mod supervisor;
 
 use std::env;
@@ -289,7 +290,7 @@ fn run_node(args: &CliArgs, open: OpenMachineFn<'_>, output: &LineQueue) -> Resu
         nodes_on_host,
         bootstrap_mode: args.bootstrap_mode(),
         restore_path: args.restore.clone(),
-        no_repair: args.no_repair,
+        repair: (!args.no_repair).then_some(repair::repair_from_peers),
         is_terminal: daemon::stderr_is_terminal(),
         recorder: log.recorder(),
         on_started: Box::new(move |banner| {

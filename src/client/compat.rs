@@ -11,8 +11,6 @@ use raft_state::kv::{Command, ExpiryPolicy, Operation, Query, SessionState, Watc
 #[cfg(feature = "serde")]
 use raft_state::machine::SerdeMachine;
 use raft_wire::{AdminRequest, Consistency, RequestBody};
-#[cfg(feature = "tls")]
-use {super::tls::*, raft_ops::config, std::io, std::time::SystemTime};
 
 use super::*;
 
@@ -49,95 +47,10 @@ pub mod rules {
     };
 }
 
-/// The aliases in `raft_node::tls`.
-#[cfg(feature = "tls")]
-pub mod tls {
-    pub use crate::tls::{
-        CertificateSubject as Holder, DecryptingReader as Decrypted, ExpectedPeer as Expected,
-        FileTimestamps as Stamp, TlsError as Failure, TlsFiles as Files, TlsSession as Session,
-        TlsStream as Stream,
-    };
-}
-
 #[doc(hidden)]
 impl Call {
     pub fn gather(&self, channel: &mut Channel, id: u64) {
         self.write_request(channel, id);
-    }
-}
-
-#[cfg(feature = "tls")]
-#[doc(hidden)]
-impl Certificate {
-    pub fn holders<'a>(
-        &'a self,
-        cluster: Option<&'a str>,
-    ) -> impl Iterator<Item = &'a CertificateSubject> {
-        self.subjects(cluster)
-    }
-
-    pub fn end(&self) -> SystemTime {
-        self.expires_at()
-    }
-
-    pub fn has_ended(&self, now: SystemTime) -> bool {
-        self.is_expired(now)
-    }
-
-    pub fn expired(&self, now: SystemTime) -> Option<String> {
-        self.expiry_message(now)
-    }
-}
-
-#[cfg(feature = "tls")]
-#[doc(hidden)]
-impl CertificateName {
-    pub const fn holder(&self) -> &CertificateSubject {
-        self.subject()
-    }
-}
-
-#[cfg(feature = "tls")]
-#[doc(hidden)]
-impl Credentials {
-    pub fn verify_again(&self, session: &TlsSession) -> Result<(), TlsError> {
-        self.reverify_peer(session)
-    }
-
-    pub fn call(&self, expected: &ExpectedPeer) -> TlsSession {
-        self.connect(expected)
-    }
-}
-
-#[cfg(feature = "tls")]
-#[doc(hidden)]
-impl TlsError {
-    pub fn of(error: &io::Error) -> Option<&TlsError> {
-        Self::from_io(error)
-    }
-}
-
-#[cfg(feature = "tls")]
-#[doc(hidden)]
-impl TlsFiles {
-    pub fn of_node(settings: &config::TlsConfig, id: NodeId) -> TlsFiles {
-        Self::for_node(settings, id)
-    }
-
-    pub fn of_client(settings: &config::TlsConfig) -> TlsFiles {
-        Self::for_client(settings)
-    }
-
-    pub fn stamp(&self) -> FileTimestamps {
-        self.timestamps()
-    }
-}
-
-#[cfg(feature = "tls")]
-#[doc(hidden)]
-impl Validity {
-    pub fn end(&self) -> SystemTime {
-        self.expires_at()
     }
 }
 
@@ -427,21 +340,5 @@ impl<S: Read + Write> Connection<S> {
         address: IpAddr,
     ) -> Result<Connection<S>, ClientAuthError> {
         Self::new(handshake, node, socket, address)
-    }
-}
-
-#[cfg(feature = "tls")]
-#[doc(hidden)]
-impl TlsSession {
-    pub fn held_bytes(&self) -> usize {
-        self.max_buffered_bytes()
-    }
-
-    pub const fn failure(&self) -> Option<&TlsError> {
-        self.error()
-    }
-
-    pub fn has_ended(&mut self, source: &mut impl Read) -> bool {
-        self.is_peer_closed(source)
     }
 }

@@ -1,4 +1,4 @@
-//! The client library, and the TLS layer shared by clients and nodes.
+//! The client library.
 //!
 //! Applications use this crate through `raft_node::client`, which is stable and has an
 //! introduction. The [`Dispatcher`] holds the sans-I/O retry logic. The blocking [`Client`], the
@@ -30,8 +30,6 @@ mod routing;
 pub mod rules;
 mod session;
 mod setup;
-#[cfg(feature = "tls")]
-pub mod tls;
 mod values;
 
 #[cfg(feature = "tokio")]
@@ -60,6 +58,8 @@ pub use connection::channel::NodeInfo;
 pub use connection::{ConnectionError, ReplyReader};
 pub use dispatcher::{DialRequest, Dispatcher, WriteLimit};
 pub use options::Options;
+#[cfg(feature = "tls")]
+pub use raft_net::tls;
 pub use request::outcome::{
     Attempt, AttemptResult, ClientError, ReadResponse, RejectedError, RejectionReason,
     UNREACHABLE_LEADER_ADVICE, UnknownOutcomeError, UnknownOutcomeReason, WriteResponse,

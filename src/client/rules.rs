@@ -10,11 +10,12 @@
 //!   takes effect once.
 //! - [`WatchCall`] follows the changes to a key range across reconnects.
 
+pub use raft_net::resolve;
+
 #[doc(hidden)]
 pub use super::compat::rules::*;
 pub use super::connection::channel::{Channel, ChannelEvent, HandshakeOptions};
 pub use super::connection::dial::dial;
-pub use super::connection::resolver::resolve;
 pub use super::connection::{ConnectError, Connection, ConnectionLostError};
 pub use super::request::ClientRequest;
 pub use super::request::call::{Call, CallAction, CallEvent};

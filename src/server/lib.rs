@@ -25,7 +25,6 @@ mod io_trait;
 mod memory;
 mod monitoring;
 mod process;
-pub mod repair;
 pub mod replay;
 mod shell;
 
@@ -34,6 +33,7 @@ pub use bootstrap::may_be_undecided;
 pub use connections::connection::{ConnectionId, DialTarget};
 pub use data::custom_machine::INCONSISTENT_MACHINE_REASON;
 pub use data::directory::{BlankDirectory, BootstrappedDirectory, DataDirectory, open_on_disk};
+pub use data::repair::{PeerConnection, RepairFn, StartupRepair};
 pub use driver::{Job, JobReport, LocalReads, MachineType};
 pub use exit::ExitReason;
 pub use io_trait::{

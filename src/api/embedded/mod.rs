@@ -237,6 +237,7 @@ impl<M> Node<M> {
                 } else {
                     BootstrapMode::AllNodes
                 },
+                repair: Some(raft_cli::repair::repair_from_peers),
                 // This callback runs as soon as the node is listening.
                 on_started: Box::new(move |banner| {
                     banner.log(log_target::EMBEDDED);

@@ -4,9 +4,8 @@ use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
+use raft_net::{LOOKUP_FAILED, resolve};
 use raft_ops::config::Address;
-
-use super::resolver::{LOOKUP_FAILED, resolve};
 
 /// Connects to `address`. If that fails, returns the error of the last IP address that was tried.
 pub fn dial(address: &Address, deadline: Instant) -> io::Result<TcpStream> {

@@ -3,7 +3,6 @@
 
 pub(super) mod channel;
 pub(super) mod dial;
-pub(super) mod resolver;
 pub(super) mod watch;
 
 use std::io::{self, Read, Write};

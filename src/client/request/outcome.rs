@@ -6,12 +6,12 @@ use std::io;
 use std::time::Duration;
 
 use raft_model::{DecodeError, Index, LogId, LogTime};
+use raft_net::LOOKUP_FAILED;
 use raft_state::kv::{CommandRejection, MAX_COMMAND_BYTES, MAX_SESSION_NAME_BYTES, Response};
 use raft_wire::released_text::reports_suspected_crash;
 use raft_wire::{HelloRejection, RejectionCause, RejectionCode, ReplyBody};
 
 use crate::Endpoint;
-use crate::connection::resolver::LOOKUP_FAILED;
 
 /// The decode error for a response that belongs to a different kind of request.
 pub(crate) const UNEXPECTED_RESPONSE: DecodeError =

@@ -4,8 +4,8 @@
 use std::io::{self, IoSlice, Read, Write};
 use std::net::SocketAddr;
 
-use raft_client::tls::Credentials;
 use raft_model::{ClusterId, Epoch, LogId, Member, NodeId, StartNumber, Time};
+use raft_net::tls::Credentials;
 use raft_wire::{ConnectionKind, FillResult, FrameReader, PeerState};
 
 use super::handshake::PeerRelation;

@@ -177,7 +177,7 @@ pub(crate) fn own_source_ip(
     let mut own: Vec<SocketAddr> = listeners.iter().flat_map(TcpListener::local_addr).collect();
     if own.iter().any(|address| address.ip().is_unspecified()) {
         // This deadline never blocks. The answer of a new lookup serves the next dial.
-        own = raft_client::resolve(advertised, Instant::now()).ok()?;
+        own = raft_net::resolve(advertised, Instant::now()).ok()?;
     }
     let any_ip: IpAddr =
         if remote.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };

@@ -2,7 +2,7 @@
 
 use std::io::{self, IoSlice, Read, Write};
 
-use raft_client::tls::{Credentials, DecryptingReader, FIRST_BYTE, TlsSession};
+use raft_net::tls::{Credentials, DecryptingReader, FIRST_BYTE, TlsSession};
 use raft_wire::{FillResult, FillStopReason, FrameReader, PolledStream};
 
 /// The most that one write encrypts. A follower syncs what has arrived, so sending a batch over

@@ -6,22 +6,19 @@ use std::path::PathBuf;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raft_client::{Client, ClientAuth, ClientError, Endpoint, Options, RejectionReason};
 use raft_model::events::LogEvent;
-use raft_ops::config::{Config, NodeConfig};
+use raft_ops::config::{Config, NodeConfig, TlsConfig};
 use raft_storage::{
-    Diagnosis, LogRepair, OpenOptions, RealDisk, RepairNeed, RepairOutcome, RepairReport,
+    Diagnosis, LogProvider, LogRepair, OpenOptions, RealDisk, RepairNeed, RepairOutcome,
+    RepairReport,
 };
+use raft_wire::StatusReply;
 
 use super::directory::pluralize;
 use crate::driver::{MachineType, SnapshotLoader};
 use crate::exit::{ExitReason, storage_error_to_exit};
 use crate::identity::foreign_nodes::shares_members;
 use crate::monitoring::event_log::EventLogger;
-use crate::repair::{RepairClient, describe_client_error};
-
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
@@ -35,12 +32,18 @@ const SNAPSHOT_FETCHED_MESSAGE: &str =
 /// Reported if the log has forked (it contradicts the cluster's log), and so must not be repaired.
 const FORKED_MESSAGE: &str = "the damaged log has forked from the leader's, and was set aside";
 
+/// Calls [`StartupRepair::run`] with the client library, on which this crate doesn't depend.
+pub type RepairFn = fn(StartupRepair<'_>, &str) -> Result<String, ExitReason>;
+
+/// A connection to a peer, and its status. The outer error means that the peer is unreachable, and
+/// the inner one that it rejects the connection.
+pub type PeerConnection<P> = Result<Result<(P, Box<StatusReply>), String>, String>;
+
 /// The automatic repair of a data directory that failed to open.
-pub(crate) struct StartupRepair<'a> {
+pub struct StartupRepair<'a> {
     pub(crate) config: &'a Config,
-    /// The credentials for connecting to peers.
-    pub(crate) auth: ClientAuth,
-    pub(crate) node: &'a NodeConfig,
+    pub tls: &'a TlsConfig,
+    pub node: &'a NodeConfig,
     pub(crate) machine_type: MachineType,
     pub(crate) directory: PathBuf,
     pub(crate) options: OpenOptions,
@@ -50,7 +53,11 @@ pub(crate) struct StartupRepair<'a> {
 impl StartupRepair<'_> {
     /// Repairs the directory and returns a description of what was done. `open_error` is the reason
     /// why it couldn't be opened.
-    pub(crate) fn run(self, open_error: &str) -> Result<String, ExitReason> {
+    pub fn run<P: LogProvider>(
+        self,
+        open_error: &str,
+        connect: impl Fn(&str) -> PeerConnection<P>,
+    ) -> Result<String, ExitReason> {
         let mut logger = EventLogger::new();
         let mut pending_repair = None;
         // `logged_reason` is why the repair last had to wait. It is empty during the first attempt.
@@ -82,7 +89,7 @@ impl StartupRepair<'_> {
                 ));
             }
             let PeerConnections { mut sources, mut failure_reasons, has_response } =
-                connect_to_peers(&peers, &repair, &self.auth);
+                connect_to_peers(&peers, &repair, &connect);
             match repair
                 .attempt(&mut sources, &mut failure_reasons)
                 .map_err(storage_error_to_exit)?
@@ -143,70 +150,41 @@ impl StartupRepair<'_> {
 }
 
 /// The result of connecting to the other nodes.
-#[derive(Default)]
-struct PeerConnections {
-    sources: Vec<RepairClient>,
+struct PeerConnections<P> {
+    sources: Vec<P>,
     /// Why the remaining nodes can't help.
     failure_reasons: Vec<String>,
     /// Whether any peer has responded, even with a rejection.
     has_response: bool,
 }
 
-fn connect_to_peers(
+fn connect_to_peers<P>(
     addresses: &BTreeSet<String>,
     repair: &LogRepair<RealDisk>,
-    auth: &ClientAuth,
-) -> PeerConnections {
-    let mut connections = PeerConnections::default();
+    connect: impl Fn(&str) -> PeerConnection<P>,
+) -> PeerConnections<P> {
+    let (mut sources, mut failure_reasons, mut has_response) = (Vec::new(), Vec::new(), false);
     for address in addresses {
-        let result = connect(address, repair, auth);
-        connections.has_response |= result.is_ok();
+        let result = match connect(address) {
+            Ok(Ok((_, status))) if !is_same_cluster(repair, &status) => {
+                Err("it isn't in the same cluster and epoch".to_owned())
+            }
+            result => result,
+        };
+        has_response |= result.is_ok();
         match result.flatten() {
-            Ok(source) => connections.sources.push(source),
-            Err(error) => connections.failure_reasons.push(format!("{address}: {error}")),
+            Ok((source, _)) => sources.push(source),
+            Err(error) => failure_reasons.push(format!("{address}: {error}")),
         }
     }
-    connections
+    PeerConnections { sources, failure_reasons, has_response }
 }
 
-/// Connects to the node at `address`, which must be in the same cluster and epoch.
-///
-/// # Errors
-///
-/// Returns the outer error if the node is unreachable or isn't in this cluster, and the inner error
-/// if it rejects the connection.
-fn connect(
-    address: &str,
-    repair: &LogRepair<RealDisk>,
-    auth: &ClientAuth,
-) -> Result<Result<RepairClient, String>, String> {
-    let endpoint = Endpoint::parse(address).map_err(|error| error.to_string())?;
-    let new_client = |timeout| {
-        let options = Options::new(vec![endpoint.clone()]);
-        // Contact only this node, and leave retries to the repair loop.
-        let options = Options { fixed: true, patient: false, timeout, ..options };
-        Client::from_setup(options.with_auth(auth))
-    };
-    let status = match new_client(CONNECT_TIMEOUT).status() {
-        Ok(status) => status,
-        Err(ClientError::Refused(rejection))
-            if matches!(
-                rejection.reason,
-                RejectionReason::Door { .. } | RejectionReason::Node { .. }
-            ) =>
-        {
-            return Ok(Err(rejection.to_string()));
-        }
-        Err(client_error) => return Err(describe_client_error(client_error)),
-    };
+fn is_same_cluster(repair: &LogRepair<RealDisk>, status: &StatusReply) -> bool {
     let (cluster, epoch) = repair.cluster();
     let local_config = repair.configuration().cloned().unwrap_or_default();
-    if (status.cluster, status.epoch) != (Some(cluster), epoch)
-        || !shares_members(repair.member(), &local_config, &status.configuration)
-    {
-        return Err("it isn't in the same cluster and epoch".to_owned());
-    }
-    Ok(Ok(RepairClient::new(address.to_owned(), new_client(REQUEST_TIMEOUT))))
+    (status.cluster, status.epoch) == (Some(cluster), epoch)
+        && shares_members(repair.member(), &local_config, &status.configuration)
 }
 
 fn describe_repair(report: &RepairReport) -> String {

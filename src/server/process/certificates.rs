@@ -5,15 +5,10 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::Duration;
 
-use raft_client::ClientAuth;
-use raft_client::tls::{
-    CertificateName, CertificateSubject, Credentials, FileTimestamps, TlsFiles,
-};
 use raft_model::{NodeId, Time};
+use raft_net::tls::{CertificateName, CertificateSubject, Credentials, FileTimestamps, TlsFiles};
 use raft_ops::config::{self, TlsMode};
 use raft_ops::daemon::disable_core_dumps;
-
-use crate::exit::ExitReason;
 
 /// How often the node checks whether the files have changed.
 pub(super) const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -37,24 +32,6 @@ pub(super) fn load_credentials(
     let credentials =
         Credentials::load_as(&TlsFiles::for_node(settings, local_id), &settings.names, &name);
     credentials.map(Some).map_err(|error| error.to_string())
-}
-
-/// Returns the authentication with which this node connects to its peers as a client, before it can
-/// act as a member.
-///
-/// # Errors
-///
-/// Returns a message that names the invalid file and how to fix it.
-pub(super) fn client_auth(
-    settings: &config::TlsConfig,
-    local_id: NodeId,
-) -> Result<ClientAuth, ExitReason> {
-    match settings.mode {
-        TlsMode::Off | TlsMode::Allow => Ok(ClientAuth::new()),
-        TlsMode::Prefer | TlsMode::Require => ClientAuth::new()
-            .tls_files_with(TlsFiles::for_node(settings, local_id), settings.names.clone())
-            .map_err(|error| ExitReason::Configuration(error.to_string())),
-    }
 }
 
 /// The loaded credentials, or the reason why the files can't be used.

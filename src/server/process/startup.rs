@@ -27,7 +27,7 @@ use crate::data::directory::{
     DataDirectory, OpenedDirectory, absolute_data_path, open, open_options,
 };
 use crate::data::new_epoch;
-use crate::data::repair::StartupRepair;
+use crate::data::repair::{RepairFn, StartupRepair};
 use crate::driver::{MachineType, entries_to_replay};
 use crate::exit::ExitReason;
 use crate::monitoring::event_log::EventLogger;
@@ -51,8 +51,8 @@ pub struct StartOptions {
     pub bootstrap_mode: BootstrapMode,
     /// The snapshot file from which a new cluster is restored.
     pub restore_path: Option<PathBuf>,
-    /// Whether the node exits on a corrupt log instead of repairing it from its peers.
-    pub no_repair: bool,
+    /// Repairs a corrupt log from the peers. Without it, the node exits instead.
+    pub repair: Option<RepairFn>,
     /// Whether standard error is a terminal. If so, the node prints a shutdown notice there.
     pub is_terminal: bool,
     /// Retains the node's events, in memory and in the data directory.
@@ -62,7 +62,7 @@ pub struct StartOptions {
 }
 
 impl StartOptions {
-    /// Returns the options with which `raft` starts node `local_id` when given no further flags.
+    /// Returns the options with which `raft` starts node `local_id` when given only `--no-repair`.
     /// `loaded` must come from `config_path` with `overrides` applied.
     #[must_use]
     pub fn new(
@@ -81,7 +81,7 @@ impl StartOptions {
             overrides,
             bootstrap_mode: BootstrapMode::AllNodes,
             restore_path: None,
-            no_repair: false,
+            repair: None,
             is_terminal: false,
             recorder: EventRecorder::default(),
             on_started: Box::new(|_| ()),
@@ -424,9 +424,10 @@ fn open_or_repair(
             Err(other) => return Err(other),
         };
         let is_persistent = config.cluster.storage_class == StorageClass::File;
-        if options.no_repair || !is_persistent || repair_notes.len() == MAX_REPAIRS {
+        let may_repair = is_persistent && repair_notes.len() < MAX_REPAIRS;
+        let Some(repair) = options.repair.filter(|_| may_repair) else {
             return Err(ExitReason::Corrupt(corruption));
-        }
+        };
         if corruption == previous_corruption {
             return Err(ExitReason::Corrupt(format!("{corruption}. The repair didn't help")));
         }
@@ -438,7 +439,7 @@ fn open_or_repair(
         service_manager.notify_ready();
         let repairer = StartupRepair {
             config,
-            auth: certificates::client_auth(&options.settings.tls, options.local_id)?,
+            tls: &options.settings.tls,
             node,
             machine_type: options.machine_type.clone(),
             directory: absolute_data_path(config, node),
@@ -450,7 +451,7 @@ fn open_or_repair(
                 signals.has_stop_signal()
             },
         };
-        repair_notes.push(repairer.run(&corruption)?);
+        repair_notes.push(repair(repairer, &corruption)?);
         previous_corruption = corruption;
     }
 }

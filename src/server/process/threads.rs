@@ -162,7 +162,7 @@ pub(crate) fn resolve_address(
     let (address, deadline) = (address.clone(), Instant::now() + LOOKUP_TIMEOUT);
     let thread_sender = report_sender.clone();
     let spawned = thread::Builder::new().name("raft-names".to_owned()).spawn(move || {
-        let addresses = raft_client::resolve(&address, deadline);
+        let addresses = raft_net::resolve(&address, deadline);
         thread_sender.send(WorkerReport::Resolved(target, addresses));
     });
     if let Err(error) = spawned {

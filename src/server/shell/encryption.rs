@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use log::Level;
-use raft_client::tls::{Credentials, TlsError};
 use raft_model::events::CloseReason;
+use raft_net::tls::{Credentials, TlsError};
 use raft_ops::config::TlsMode;
 use raft_wire::encode_goodbye;
 

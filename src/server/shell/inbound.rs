@@ -10,9 +10,9 @@
 use std::io;
 
 use log::Level;
-use raft_client::tls::TlsError;
 use raft_model::events::CloseReason;
 use raft_model::{Index, Member, Message, MessageBody, StartNumber};
+use raft_net::tls::TlsError;
 use raft_state::machine::checkpoint::CheckpointReport;
 use raft_wire::released_text::GOODBYE_PREFIX;
 use raft_wire::{

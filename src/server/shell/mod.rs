@@ -37,8 +37,8 @@ use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use raft_client::tls::Credentials;
 use raft_model::{Index, NodeId, StartNumber, Time};
+use raft_net::tls::Credentials;
 use raft_ops::config::{Config, StorageClass};
 
 pub use self::flush::SendQueueStats;

@@ -6,9 +6,9 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use raft_client::tls::Credentials;
 use raft_model::events::LogEvent;
 use raft_model::{ClusterId, Configuration, Epoch, Index, LogTime, Term, Time};
+use raft_net::tls::Credentials;
 use raft_ops::metrics::Histogram;
 use raft_wire::{
     AdminRequest, ObservedAddress, Reply, ReplyBody, Request, RequestBody, StatusReply, StatusRole,

@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use raft_client::tls::Credentials;
 use raft_model::Member;
 use raft_model::events::LogEvent;
+use raft_net::tls::Credentials;
 
 use super::Server;
 use super::parts::phase::NodePhase;

@@ -16,7 +16,7 @@ from rustdoc_crates import merge_crates
 
 # src/lib.rs promises these modules. Of `tls`, a client needs only the types in these files.
 MODULES = {"cli", "client", "config", "embedded", "kv", "machine", "model", "tls", "wire"}
-TLS_FILES = {"src/client/tls/certificate.rs", "src/client/tls/credentials.rs", "src/client/tls/files.rs"}
+TLS_FILES = {"src/net/tls/certificate.rs", "src/net/tls/credentials.rs", "src/net/tls/files.rs"}
 # No stable program can rely on these.
 IGNORED_TRAITS = {"Drop", "Freeze", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin"}
 

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use raft_node::client::{Client, Endpoint, Options};
 use raft_node::embedded::{TestCluster, WaitError};
+use raft_test_cluster::harness::{FIRST_ENTRY_OFFSET, flip_file_bit};
 use raft_test_support::deadline;
 use raft_test_support::wait::WAIT_TIMEOUT;
 
@@ -65,6 +66,32 @@ fn each_node_has_its_own_files_which_are_deleted_with_the_cluster() {
     assert!(root.exists());
     drop(cluster);
     assert!(!root.exists());
+}
+
+#[test]
+fn corrupt_log_is_repaired_from_the_other_nodes() {
+    deadline::start();
+    let directories = Arc::new(Mutex::new(Vec::<PathBuf>::new()));
+    let opened = Arc::clone(&directories);
+    let mut cluster = TestCluster::start_with(3, &[], move |directory| {
+        opened.lock().unwrap().push(directory.to_owned());
+        Counter::open(directory)
+    })
+    .unwrap();
+    assert_eq!(increment(&mut session_client(cluster.node(1))), 1);
+    // The restart opens a new segment, so that the damage isn't at the tail.
+    cluster.restart(1).unwrap();
+    assert_eq!(increment(&mut session_client(cluster.node(1))), 2);
+    cluster.stop(1).unwrap();
+    let log = directories.lock().unwrap()[0].with_file_name("log");
+    let first_file = |extension: &str| {
+        let paths = log.read_dir().unwrap().map(|entry| entry.unwrap().path());
+        paths.filter(|path| path.extension().is_some_and(|other| other == extension)).min()
+    };
+    flip_file_bit(first_file("seg").unwrap(), FIRST_ENTRY_OFFSET);
+    cluster.restart(1).unwrap();
+    assert_eq!(increment(&mut session_client(cluster.node(1))), 3);
+    assert!(first_file("bad").is_some());
 }
 
 #[test]

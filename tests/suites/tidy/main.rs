@@ -16,7 +16,7 @@ use imports::{Import, file_module_path, find_imports};
 const LAYERS: &[(&str, &str)] = &[
     (
         "src/server/",
-        "identity repair advice bootstrap memory driver connections exit io_trait monitoring data shell process replay lib",
+        "identity advice bootstrap memory driver connections exit io_trait monitoring data shell process replay lib",
     ),
     // `messages` and `enumerations` are the exported macros of `etcd`.
     ("src/state/", "machine kv messages enumerations etcd lib"),
@@ -199,7 +199,6 @@ fn independent_modules_do_not_import_each_other() {
     // The files in a directory may import only one module of a crate.
     let rules = [
         ("src/server/", "raft_state".to_owned(), "machine"),
-        ("src/client/tls/", file_module_path("src/client/").remove(0), "tls"),
         ("src/commands/etcd/", file_module_path("src/commands/").remove(0), "etcd"),
     ];
     let sources = load_sources();

@@ -2,8 +2,8 @@
 
 use std::time::SystemTime;
 
-use raft_client::tls::{Certificate, CertificateSubject, cluster_label};
 use raft_model::Member;
+use raft_net::tls::{Certificate, CertificateSubject, cluster_label};
 use raft_ops::config::TlsMode;
 use raft_state::machine::users::TokenHash;
 use raft_wire::{ConnectionKind, Hello, HelloRejection};

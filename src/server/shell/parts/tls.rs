@@ -5,8 +5,8 @@ use std::mem;
 use std::net::SocketAddr;
 use std::time::SystemTime;
 
-use raft_client::tls::{Credentials, ExpectedPeer, TlsSession};
 use raft_model::events::LogEvent;
+use raft_net::tls::{Credentials, ExpectedPeer, TlsSession};
 use raft_ops::config::TlsMode;
 
 use super::connection_table::ConnectionTable;

@@ -7,6 +7,11 @@ use std::process::Command;
 
 use super::{Cluster, run};
 
+/// An offset in the header of a segment's first entry: after the segment's first page, the block's
+/// header, and the entry's length and checksum. A later offset might miss the entry, whose length
+/// depends on the addresses in it, and hit the padding between two blocks, which is never read.
+pub const FIRST_ENTRY_OFFSET: u64 = 4096 + 64 + 20;
+
 /// Returns the files with the given extension in a subdirectory of a node's data directory, oldest
 /// first.
 pub fn data_files(cluster: &Cluster, id: u16, subdirectory: &str, extension: &str) -> Vec<PathBuf> {

@@ -22,7 +22,7 @@ pub use client::WriteOutcome;
 pub use cluster::{Cluster, ClusterSpec, EXPANDED_CONFIG_FILE, NO_LOG_RETENTION, node_label};
 pub use fake_peer::FakePeer;
 pub use fault_proxy::{DropRule, FaultInjector, FaultProxy};
-pub use files::{copy_directory, data_files, find_in_file, flip_file_bit};
+pub use files::{FIRST_ENTRY_OFFSET, copy_directory, data_files, find_in_file, flip_file_bit};
 pub use health::{CONVERGING, REJOINING, assert_healthy, wait_for_recovery};
 use raft_test_support::cargo;
 pub use raft_test_support::deadline;

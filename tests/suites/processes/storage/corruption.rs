@@ -6,17 +6,12 @@ use std::fs;
 
 use raft_model::Index;
 use raft_test_cluster::harness::{
-    CONVERGING, Cluster, ClusterSpec, NO_LOG_RETENTION, data_files, find_in_file, flip_file_bit,
-    json_string_field, make_leader, wait_for_recovery,
+    CONVERGING, Cluster, ClusterSpec, FIRST_ENTRY_OFFSET, NO_LOG_RETENTION, data_files,
+    find_in_file, flip_file_bit, json_string_field, make_leader, wait_for_recovery,
 };
 use rustix::process::Signal;
 
 use crate::storage::snapshots::{compact_logs, take_snapshot, take_snapshots_until};
-
-/// An offset in the header of a segment's first entry: after the segment's first page, the block's
-/// header, and the entry's length and checksum. A later offset might miss the entry, whose length
-/// depends on the addresses in it, and hit the padding between two blocks, which is never read.
-const FIRST_ENTRY_OFFSET: u64 = 4096 + 64 + 20;
 
 /// The offset of the second copy in the hard state file and in the identity file.
 const SECOND_COPY_OFFSETS: [(&str, u64); 2] = [("hardstate", 32_768), ("identity", 4096)];

@@ -3,9 +3,9 @@
 mod apply;
 mod plan;
 
+use raft_cli::repair::RepairClient;
 use raft_client::{Client, Options};
 use raft_ctl_args::RepairCommand;
-use raft_server::repair::RepairClient;
 use raft_storage::{LogRepair, RealDisk, StorageError};
 
 use crate::codes::ErrorCode;

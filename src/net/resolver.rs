@@ -17,7 +17,7 @@ use raft_ops::config::Address;
 
 /// The kind of every error of [`resolve`]. Connecting never fails with it, so it identifies the
 /// cause in released types that only have a kind and a message.
-pub(crate) const LOOKUP_FAILED: io::ErrorKind = io::ErrorKind::NotFound;
+pub const LOOKUP_FAILED: io::ErrorKind = io::ErrorKind::NotFound;
 
 /// The minimum time between the end of a lookup and the next lookup of the same name.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);

@@ -19,7 +19,7 @@ pub use credentials::Credentials;
 pub use error::TlsError;
 pub use files::{FileTimestamps, LoadError, TlsFiles};
 pub use names::{CertificateName, CertificateSubject, NameError, cluster_label};
-pub(crate) use reloadable::Reloadable;
+pub use reloadable::Reloadable;
 pub use server_certificate::ServerCertificate;
 pub use session::{DecryptingReader, TlsSession};
 pub use stream::TlsStream;
@@ -27,7 +27,7 @@ pub use validity::Validity;
 pub use verifier::ExpectedPeer;
 
 /// The first byte of a TLS connection. A plaintext connection starts with the first byte of
-/// [`HELLO_MAGIC`](raft_wire::HELLO_MAGIC) instead.
+/// `HELLO_MAGIC` instead.
 pub const FIRST_BYTE: u8 = 0x16;
 
 #[cfg(test)]

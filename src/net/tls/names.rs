@@ -16,6 +16,7 @@ const MAX_CLUSTER_NAME_BYTES: usize = 64;
 /// A DNS subject alternative name that identifies a node or user of a cluster.
 ///
 /// ```
+/// # mod raft_node { pub use {raft_model as model, raft_net::tls}; }
 /// use raft_node::model::NodeId;
 /// use raft_node::tls::{CertificateName, CertificateSubject};
 ///

@@ -8,13 +8,62 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_client::{AttemptResult, Client, ClientError, DownloadClient, RejectionReason};
+use raft_client::{
+    AttemptResult, Client, ClientAuth, ClientError, DownloadClient, Endpoint, Options,
+    RejectionReason,
+};
 use raft_model::{ByteReader, LogId, SnapshotId};
+use raft_net::tls::TlsFiles;
+use raft_ops::config::TlsMode;
+use raft_server::{ExitReason, PeerConnection, StartupRepair};
 use raft_storage::{LogProvider, PeerLineage, RemoteLog};
 use raft_wire::{AdminRequest, LogPage, LogRequest, PeerState, RejectionCode};
 
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// The delay before retrying a request while the peer is still reading from disk.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
+
+/// The automatic repair, for [`StartOptions::repair`](raft_server::StartOptions::repair).
+pub fn repair_from_peers(
+    repair: StartupRepair<'_>,
+    open_error: &str,
+) -> Result<String, ExitReason> {
+    let auth = match repair.tls.mode {
+        TlsMode::Off | TlsMode::Allow => ClientAuth::new(),
+        TlsMode::Prefer | TlsMode::Require => ClientAuth::new()
+            .tls_files_with(
+                TlsFiles::for_node(repair.tls, repair.node.id),
+                repair.tls.names.clone(),
+            )
+            .map_err(|error| ExitReason::Configuration(error.to_string()))?,
+    };
+    repair.run(open_error, |address| connect(address, &auth))
+}
+
+fn connect(address: &str, auth: &ClientAuth) -> PeerConnection<RepairClient> {
+    let endpoint = Endpoint::parse(address).map_err(|error| error.to_string())?;
+    let new_client = |timeout| {
+        let options = Options::new(vec![endpoint.clone()]);
+        // Contact only this node, and leave retries to the repair loop.
+        let options = Options { fixed: true, patient: false, timeout, ..options };
+        Client::from_setup(options.with_auth(auth))
+    };
+    let status = match new_client(CONNECT_TIMEOUT).status() {
+        Ok(status) => status,
+        Err(ClientError::Refused(rejection))
+            if matches!(
+                rejection.reason,
+                RejectionReason::Door { .. } | RejectionReason::Node { .. }
+            ) =>
+        {
+            return Ok(Err(rejection.to_string()));
+        }
+        Err(client_error) => return Err(describe_client_error(client_error)),
+    };
+    Ok(Ok((RepairClient::new(address.to_owned(), new_client(REQUEST_TIMEOUT)), status)))
+}
 
 /// Fetches data from one peer. It uses the client protocol, because a corrupt node can't act as a
 /// member yet.
@@ -87,7 +136,7 @@ fn is_unknown_request(error: &ClientError) -> bool {
 
 /// Describes why a request to a single node failed: the node's own message if it rejected the
 /// request, and otherwise the result of the last attempt.
-pub(crate) fn describe_client_error(error: ClientError) -> String {
+fn describe_client_error(error: ClientError) -> String {
     match error.attempts().last().map(|attempt| &attempt.result) {
         Some(AttemptResult::Refused { text, .. }) => text.clone(),
         Some(result) => result.to_string(),

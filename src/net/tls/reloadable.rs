@@ -26,7 +26,7 @@ type Loader<T> = Box<dyn Fn() -> Result<T, LoadError> + Send>;
 
 /// A value that is reloaded when its files change. While the files are unusable, the previous value
 /// is kept. Clones share the value.
-pub(crate) struct Reloadable<T>(Arc<Mutex<ReloadState<T>>>);
+pub struct Reloadable<T>(Arc<Mutex<ReloadState<T>>>);
 
 struct ReloadState<T> {
     value: T,
@@ -57,12 +57,12 @@ struct LoadFailure {
 
 impl<T> Reloadable<T> {
     /// Wraps a constant value that has no files.
-    pub(crate) fn fixed(value: T) -> Reloadable<T> {
+    pub fn fixed(value: T) -> Reloadable<T> {
         Reloadable::new(value, None)
     }
 
     /// Loads the value from the files at `paths`.
-    pub(crate) fn load(
+    pub fn load(
         paths: Vec<PathBuf>,
         load: impl Fn() -> Result<T, LoadError> + Send + 'static,
     ) -> Result<Reloadable<T>, LoadError> {
@@ -89,20 +89,20 @@ impl<T> Reloadable<T> {
     }
 
     /// Calls `read` with the current value, reloading it first if necessary.
-    pub(crate) fn with<R>(&self, read: impl FnOnce(&T) -> R) -> R {
+    pub fn with<R>(&self, read: impl FnOnce(&T) -> R) -> R {
         let mut state = self.lock();
         state.load_if_needed();
         read(&state.value)
     }
 
     /// Loads the files if they have changed.
-    pub(crate) fn reload_if_changed(&self) {
+    pub fn reload_if_changed(&self) {
         self.lock().load_if_needed();
     }
 
     /// A counter that increases whenever the value is replaced. It is cheap enough to check on
     /// every request.
-    pub(crate) fn revision(&self) -> u64 {
+    pub fn revision(&self) -> u64 {
         let mut state = self.lock();
         let is_check_due = |source: &FileSource<T>| source.checked_at.elapsed() >= CHECK_INTERVAL;
         if state.source.as_ref().is_some_and(is_check_due) {
@@ -112,12 +112,12 @@ impl<T> Reloadable<T> {
     }
 
     /// Loads the files, whether they have changed or not.
-    pub(crate) fn reload(&self) -> Result<(), LoadError> {
+    pub fn reload(&self) -> Result<(), LoadError> {
         self.lock().load()
     }
 
     /// Whether both handles share the same value.
-    pub(crate) fn ptr_eq(&self, other: &Reloadable<T>) -> bool {
+    pub fn ptr_eq(&self, other: &Reloadable<T>) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 

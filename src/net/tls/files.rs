@@ -115,7 +115,8 @@ impl TlsFiles {
         FileTimestamps::from_paths(self.paths())
     }
 
-    pub(crate) fn paths(&self) -> impl Iterator<Item = &PathBuf> {
+    #[doc(hidden)]
+    pub fn paths(&self) -> impl Iterator<Item = &PathBuf> {
         let identity = self.own.iter().flat_map(|(certificate, key)| [certificate, key]);
         [&self.ca].into_iter().chain(identity).chain(&self.revoked)
     }
@@ -134,7 +135,8 @@ impl FileTimestamps {
 }
 
 impl LoadError {
-    pub(crate) fn new(file: &Path, problem: impl Into<String>) -> LoadError {
+    #[doc(hidden)]
+    pub fn new(file: &Path, problem: impl Into<String>) -> LoadError {
         LoadError { file: file.to_owned(), problem: problem.into(), is_revoked: false }
     }
 
