@@ -4,7 +4,7 @@
 //!
 //! `runner`, `watchdog`, `placement` and `pinning` are the node's side. `protocol` defines the
 //! messages, which `mailbox` transfers through `shared_memory`. The other modules run in the
-//! interpreter. `src/lua_strings.c` replaces Lua's hash function for long strings.
+//! interpreter. `strings.c` replaces Lua's hash function for long strings.
 //!
 //! A *call* is a client's single command or transaction. It may run several scripts, which share
 //! one time limit.

@@ -1,7 +1,7 @@
 // Adds long strings to Lua's table of all strings, with a hash of all their bytes.
 //
 // Lua 5.1 hashes at most 32 bytes of a string. Jobs that differ only in an id then share one chain of the
-// table, and reading them takes quadratic time. build.rs redirects the calls of `luaS_newlstr` to this file.
+// table, and reading them takes quadratic time. src/build.rs redirects the calls of `luaS_newlstr` to this file.
 //
 // Lua doesn't export its internal headers. The declarations below follow lobject.h, lstate.h and lgc.h of
 // 5.1.5, which is the last release of 5.1.
