@@ -8,7 +8,7 @@ use raft_model::{
     AppendEntries, Boot, HardState, Index, LogId, LogTime, Member, Message, MessageBody, Round,
     Term, TermRun, Time,
 };
-use raft_sim::script::{ScriptHost, bootstrapped_disk, member, test_config, voters};
+use raft_sim_script::{ScriptHost, bootstrapped_disk, member, test_config, voters};
 
 /// The follower's commit index, which is also its last index.
 const COMMIT_INDEX: Index = Index(20);

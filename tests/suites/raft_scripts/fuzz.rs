@@ -13,7 +13,7 @@ use raft_model::{
     Boot, Configuration, Incarnation, Index, LogId, Member, MemberInfo, MemberRole, Message,
     SplitMix64, Term,
 };
-use raft_sim::script::{
+use raft_sim_script::{
     ScriptDisk, ScriptHost, bootstrapped_disk, display, member, member_info, test_config,
 };
 

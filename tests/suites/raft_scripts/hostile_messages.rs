@@ -11,7 +11,7 @@ use raft_model::{
     MemberRole, Message, MessageBody, PeerMatch, ReadIndexId, Round, SnapshotId, SnapshotProgress,
     Term,
 };
-use raft_sim::script::{
+use raft_sim_script::{
     ScriptDisk, ScriptHost, StoredEntry, bootstrapped_disk, build_batch, encode_configuration,
     member, member_info, test_config, voters,
 };

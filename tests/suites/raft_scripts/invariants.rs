@@ -9,7 +9,7 @@ use raft_model::{
     AppendEntriesReply, Index, LogId, Member, MemberInfo, MemberRole, Message, MessageBody, Round,
     SnapshotId, Term,
 };
-use raft_sim::script::{ScriptDisk, ScriptHost, find_durability_violation};
+use raft_sim_script::{ScriptDisk, ScriptHost, find_durability_violation};
 
 /// Checks each new observation against everything observed so far.
 #[derive(Default)]

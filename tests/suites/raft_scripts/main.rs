@@ -11,14 +11,15 @@ mod fuzz;
 mod hostile_messages;
 mod invariants;
 mod partitions;
+mod recovery;
 mod snapshot_transfers;
 
 use std::path::{Path, PathBuf};
 
-use raft_sim::script;
+use raft_sim_script as script;
 
 fn script_paths() -> Vec<PathBuf> {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("data/scripts");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../data/scripts");
     let list_dir = |dir| std::fs::read_dir(dir).expect("failed to list the script directory");
     let mut paths: Vec<PathBuf> = list_dir(dir.join("mutants"))
         .chain(list_dir(dir))

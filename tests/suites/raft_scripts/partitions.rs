@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use raft_consensus::{Input, RequestToken, RoleKind};
 use raft_model::Member;
-use raft_sim::script::{ScriptHost, bootstrapped_disk, member, test_config, voters};
+use raft_sim_script::{ScriptHost, bootstrapped_disk, member, test_config, voters};
 
 const STEP_DURATION: Duration = Duration::from_millis(10);
 

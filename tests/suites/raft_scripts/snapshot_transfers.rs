@@ -3,7 +3,7 @@
 //! They use the simulator's script language, in which a "piece" is a snapshot chunk, and `4@1` is
 //! index 4 in term 1.
 
-use raft_sim::script;
+use raft_sim_script as script;
 
 /// Script commands that leave node 3 behind the leader's compacted log and start a snapshot
 /// transfer to it.

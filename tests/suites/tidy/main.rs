@@ -101,7 +101,10 @@ impl SourceFile {
 }
 
 fn repo_root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the tests are in the repository")
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .ancestors()
+        .nth(3)
+        .expect("the tests are in the repository")
 }
 
 fn load_sources() -> Vec<SourceFile> {

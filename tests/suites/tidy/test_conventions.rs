@@ -51,14 +51,16 @@ fn parse_prerequisites(line: &str) -> Vec<&str> {
 #[test]
 fn every_suite_and_benchmark_is_listed_in_a_manifest() {
     let manifests = read_file("Cargo.toml") + &read_file("tests/Cargo.toml");
+    let (_, default_members) = manifests.split_once("\ndefault-members").unwrap();
     for dir in ["tests/suites", "benches"] {
         for entry in fs::read_dir(repo_root().join(dir)).unwrap() {
             let path = entry.unwrap().path();
             let is_source = path.extension().is_some_and(|extension| extension == "rs");
             if is_source || path.join("main.rs").exists() {
                 let name = path.file_stem().unwrap();
+                let is_package = default_members.contains(&format!("\"{dir}/{}\"", name.display()));
                 assert!(
-                    manifests.contains(&format!("name = {name:?}")),
+                    is_package || manifests.contains(&format!("name = {name:?}")),
                     "no Cargo.toml has {name:?}"
                 );
             }

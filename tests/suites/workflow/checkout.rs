@@ -2,11 +2,13 @@
 //! they run.
 
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::{env, fs};
 
 use tempfile::TempDir;
+
+use crate::repo_root;
 
 pub(crate) struct MockCheckout(TempDir);
 
@@ -15,7 +17,7 @@ impl MockCheckout {
         raft_test_support::deadline::start();
         let checkout = MockCheckout(tempfile::tempdir().unwrap());
         for script in scripts {
-            let original = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(script);
+            let original = repo_root().join(script);
             checkout.write(script, &fs::read_to_string(original).unwrap());
         }
         checkout

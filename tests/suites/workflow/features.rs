@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
-use raft_test_cluster::harness::repo_path;
+use crate::repo_root;
 
 /// Returns each crate that `cargo tree` lists with `options`, together with its features.
 fn cargo_tree(options: &[&str]) -> BTreeSet<String> {
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args(["tree", "--prefix=none", "--format={p} [{f}]"]).args(options);
-    cargo.current_dir(repo_path(""));
+    cargo.current_dir(repo_root());
     let output = cargo.output().unwrap();
     assert!(output.status.success(), "{output:?}");
     let text = String::from_utf8(output.stdout).unwrap();
@@ -32,7 +32,7 @@ fn testing_one_package_rebuilds_no_dependency() {
         let expected =
             Vec::from_iter(workspace_builds.iter().filter(|other| other.starts_with(name)));
         panic!(
-            "{package} builds {build}; tests/helpers/features/Cargo.toml must enable {expected:?}"
+            "{package} builds {build}; tests/helpers/features or base-features must enable {expected:?}"
         );
     }
 }

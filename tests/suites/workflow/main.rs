@@ -9,3 +9,9 @@ mod features;
 mod instructions;
 mod soak;
 mod test_command;
+
+use std::path::{Path, PathBuf};
+
+fn repo_root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..")
+}

@@ -18,10 +18,10 @@ pub mod explore;
 #[doc(hidden)]
 pub mod mutants;
 #[doc(hidden)]
-pub mod script;
-#[doc(hidden)]
 pub mod simulation;
 
+#[doc(hidden)]
+pub use raft_sim_script as script;
 #[doc(inline)]
 pub use raft_state::machine::custom::cbor::lossy::encode_simulated_request as to_cbor;
 

@@ -45,12 +45,12 @@ pub fn run(text: &str) -> String {
 
 /// Executes script commands. It holds the nodes and the messages in flight between them.
 #[derive(Default)]
-pub(crate) struct ScriptRunner {
-    pub(crate) hosts: BTreeMap<u16, ScriptHost>,
+pub struct ScriptRunner {
+    pub hosts: BTreeMap<u16, ScriptHost>,
     /// Messages in flight, in order for each pair of nodes.
-    pub(crate) network: Vec<Message>,
+    pub network: Vec<Message>,
     /// The (sender, receiver) pairs of node ids between which all messages are dropped.
-    pub(crate) cut_links: BTreeSet<(u16, u16)>,
+    pub cut_links: BTreeSet<(u16, u16)>,
     last_token: u64,
     output: String,
     is_quiet: bool,
@@ -102,7 +102,7 @@ pub(super) fn parse_log_id(text: &str) -> LogId {
 
 impl ScriptRunner {
     /// Executes a command and returns its output.
-    pub(crate) fn execute(&mut self, line: &str) -> String {
+    pub fn execute(&mut self, line: &str) -> String {
         let mut tokens: Vec<&str> = line.split_whitespace().collect();
         self.is_quiet = tokens[0] == "quietly";
         if self.is_quiet {

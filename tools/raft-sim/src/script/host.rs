@@ -147,13 +147,13 @@ impl ScriptDisk {
 /// A write that was issued but hasn't completed yet.
 #[derive(Clone, Debug)]
 pub struct PendingWrite {
-    pub(crate) request: WriteRequest,
-    pub(crate) entries: Vec<StoredEntry>,
+    pub request: WriteRequest,
+    pub entries: Vec<StoredEntry>,
 }
 
 /// A pending read of entries that are only on disk.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct PendingRead {
+pub struct PendingRead {
     peer: Member,
     /// The core's id for this read, which is returned with the result.
     ticket: u64,
@@ -176,13 +176,13 @@ pub struct ScriptHost {
     /// Writes that aren't complete, in order.
     pub pending_writes: VecDeque<PendingWrite>,
     /// Pending reads of entries, in order.
-    pub(crate) pending_reads: VecDeque<PendingRead>,
+    pub pending_reads: VecDeque<PendingRead>,
     /// Pending work on snapshots.
     pub file_work: PendingFileWork,
     /// Messages that the caller must take and deliver.
     pub outbox: VecDeque<Message>,
     /// The state machine.
-    pub(crate) state_machine: RecordingMachine,
+    pub state_machine: RecordingMachine,
     /// The log as the process sees it: all entries after `base`.
     pub entries: Vec<StoredEntry>,
     /// The id of the entry before the first one of the log.
@@ -191,9 +191,9 @@ pub struct ScriptHost {
     pub(crate) proposals: BTreeMap<RequestToken, Vec<u8>>,
     /// The core has released the entries up to this index from memory. They stay in `entries`, but
     /// assertions check that the core reads them from disk before it sends them.
-    pub(crate) released_through: Index,
+    pub released_through: Index,
     /// The entries that were last read for each peer.
-    pub(crate) last_read_ranges: BTreeMap<Member, IndexRange>,
+    pub last_read_ranges: BTreeMap<Member, IndexRange>,
     /// The configuration that was in effect when the outputs were last processed. Entries that the
     /// next outputs report as committed were committed under it.
     pub active_configuration: Configuration,
@@ -243,7 +243,7 @@ impl ScriptHost {
     }
 
     /// Starts the node with a seed derived from its id and boot count.
-    pub(crate) fn start_with_default_seed(&mut self) {
+    pub fn start_with_default_seed(&mut self) {
         self.start(u64::from(self.local_member().id.number()) * 1000 + self.disk.boot.0);
     }
 
@@ -301,12 +301,12 @@ impl ScriptHost {
     }
 
     /// Advances the node's clock to its next deadline and ticks the core.
-    pub(crate) fn time_out(&mut self) {
+    pub fn time_out(&mut self) {
         self.advance(self.time_until_deadline());
     }
 
     /// Reports that the connection to `peer` was lost and that its port is closed.
-    pub(crate) fn handle_port_closed(&mut self, peer: Member) {
+    pub fn handle_port_closed(&mut self, peer: Member) {
         self.handle(Input::Disconnected(peer));
         self.handle(Input::PortClosed(peer.id));
     }
@@ -318,7 +318,7 @@ impl ScriptHost {
 
     /// Advances the node's clock to its next deadline without a tick. The core sees the new time
     /// with the next input.
-    pub(crate) fn skip_to_deadline(&mut self) {
+    pub fn skip_to_deadline(&mut self) {
         self.now = self.now + self.time_until_deadline();
     }
 
@@ -334,7 +334,7 @@ impl ScriptHost {
 
     /// Persists the term and vote of all pending writes, and notifies the core. The entries stay
     /// pending, as if the disk were full.
-    pub(crate) fn persist_hard_state(&mut self) {
+    pub fn persist_hard_state(&mut self) {
         let Some(last_seq) = self.pending_writes.back().map(|pending| pending.request.seq) else {
             return;
         };

@@ -14,7 +14,7 @@ const TICKS_PER_TIMEOUT: u32 = 14;
 /// Delivers all messages, completes all disk I/O and advances time until there is a leader and all
 /// members commit a new entry. Returns whether that happens in time. Nodes that are down stay down.
 /// If all members are running, any membership change must complete too.
-pub(crate) fn try_recover(hosts: &mut [ScriptHost], network: &mut Vec<Message>) -> bool {
+pub fn try_recover(hosts: &mut [ScriptHost], network: &mut Vec<Message>) -> bool {
     let last_indexes =
         hosts.iter().filter_map(|host| host.raft.as_ref()).map(|raft| raft.last_log_id().index);
     let target_index = last_indexes.max().unwrap_or(Index::ZERO).next();
@@ -47,7 +47,7 @@ pub(crate) fn try_recover(hosts: &mut [ScriptHost], network: &mut Vec<Message>) 
 
 /// Advances time by three election timeouts on a leader that receives no messages. Returns whether
 /// it is still the leader.
-pub(crate) fn stays_leader_when_isolated(leader: &mut ScriptHost) -> bool {
+pub fn stays_leader_when_isolated(leader: &mut ScriptHost) -> bool {
     for _ in 0..3 * TICKS_PER_TIMEOUT {
         leader.advance(leader.config.election_timeout / TICKS_PER_TIMEOUT);
         leader.drain_outputs(|_, _| {});
@@ -79,35 +79,4 @@ fn has_converged(hosts: &[ScriptHost], target_index: Index) -> bool {
         && running().filter(|host| is_member(host.local_member())).all(|host| {
             host.raft().last_log_id() == last_id && host.raft().commit_index() == last_id.index
         })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::super::ScriptRunner;
-    use super::*;
-
-    fn build_cluster(commands: &[&str]) -> (Vec<ScriptHost>, Vec<Message>) {
-        let mut runner = ScriptRunner::default();
-        for command in commands {
-            runner.execute(command);
-        }
-        (runner.hosts.into_values().collect(), runner.network)
-    }
-
-    #[test]
-    fn cluster_recovers_only_with_running_majority() {
-        let (mut hosts, mut network) = build_cluster(&["cluster 3", "crash 2"]);
-        assert!(try_recover(&mut hosts, &mut network));
-        let (mut hosts, mut network) = build_cluster(&["cluster 3", "crash 2", "crash 3"]);
-        assert!(!try_recover(&mut hosts, &mut network));
-    }
-
-    #[test]
-    fn isolated_leader_steps_down_unless_sole_voter() {
-        for (cluster_command, stays_leader) in [("cluster 3", false), ("cluster 1", true)] {
-            let (mut hosts, _) = build_cluster(&[cluster_command, "campaign 1", "stabilize"]);
-            assert!(hosts[0].raft().leadership_term().is_some());
-            assert_eq!(stays_leader_when_isolated(&mut hosts[0]), stays_leader);
-        }
-    }
 }

@@ -118,7 +118,7 @@ pub struct PartialSnapshot {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct PendingChunkRead {
+pub struct PendingChunkRead {
     peer: Member,
     /// The core's id for this read, which is returned with the result.
     ticket: u64,
@@ -131,14 +131,14 @@ pub(crate) struct PendingChunkRead {
 #[derive(Clone, Default, Debug)]
 pub struct PendingFileWork {
     /// Chunks to read for other members.
-    pub(crate) chunk_reads: VecDeque<PendingChunkRead>,
+    pub chunk_reads: VecDeque<PendingChunkRead>,
     /// Chunks to store.
-    pub(crate) chunks_to_store: VecDeque<InstallSnapshot>,
+    pub chunks_to_store: VecDeque<InstallSnapshot>,
     /// The received snapshot to verify and load.
-    pub(crate) snapshot_to_load: Option<SnapshotId>,
+    pub snapshot_to_load: Option<SnapshotId>,
     /// Compaction requests: the last index that may be removed, and the last index that no other
     /// member needs.
-    pub(crate) compactions: VecDeque<(Index, Index)>,
+    pub compactions: VecDeque<(Index, Index)>,
     /// The last snapshot that was loaded, until it is installed.
     pub loaded_snapshot: Option<ScriptSnapshot>,
     last_read_chunks: BTreeMap<Member, InstallSnapshot>,
