@@ -5,7 +5,7 @@ mod imports;
 mod reference;
 mod test_conventions;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -436,4 +436,28 @@ fn functions_linked_from_architecture_doc_exist() {
         link_count > 20,
         "too few function links found; the write and read paths should have them"
     );
+}
+
+/// The tolerance spares most changes an edit of the page.
+#[test]
+fn crate_sizes_in_architecture_doc_are_within_a_tenth() {
+    let page = fs::read_to_string(repo_root().join("docs/architecture.md"))
+        .expect("failed to read docs/architecture.md");
+    let mut sizes = BTreeMap::<String, usize>::new();
+    for SourceFile { path, crate_dir, text } in load_sources() {
+        if path.starts_with(&format!("src/{crate_dir}/")) && !path.contains("/tests") {
+            *sizes.entry(crate_dir).or_default() +=
+                code_lines(&text).filter(|(_, line)| !line.is_empty()).count();
+        }
+    }
+    let mut violations = Vec::new();
+    for (name, size) in sizes {
+        let cell =
+            page.split(&format!("\n| `{name}` | ")).nth(1).and_then(|row| row.split(' ').next());
+        let stated = cell.and_then(|cell| cell.replace(',', "").parse().ok()).unwrap_or(0);
+        if size.abs_diff(stated) > size / 10 {
+            violations.push(format!("docs/architecture.md: {name} has {size} lines, not {stated}"));
+        }
+    }
+    assert_no_violations(&violations);
 }
