@@ -5,7 +5,7 @@ mod imports;
 mod reference;
 mod test_conventions;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -16,11 +16,11 @@ use imports::{Import, file_module_path, find_imports};
 const LAYERS: &[(&str, &str)] = &[
     (
         "src/server/",
-        "identity repair advice bootstrap memory driver connections exit io_trait monitoring data shell process replay lib",
+        "identity advice bootstrap memory driver connections exit io_trait monitoring data shell process replay lib",
     ),
     // `messages` and `enumerations` are the exported macros of `etcd`.
     ("src/state/", "machine kv messages enumerations etcd lib"),
-    ("src/commands/", "redis lua etcd lib"),
+    ("src/commands/", "build redis lua etcd lib"),
     ("src/ops/", "allocator proc_memory config metrics daemon lib"),
     (
         DRIVER_DIR,
@@ -101,7 +101,10 @@ impl SourceFile {
 }
 
 fn repo_root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the tests are in the repository")
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .ancestors()
+        .nth(3)
+        .expect("the tests are in the repository")
 }
 
 fn load_sources() -> Vec<SourceFile> {
@@ -199,7 +202,6 @@ fn independent_modules_do_not_import_each_other() {
     // The files in a directory may import only one module of a crate.
     let rules = [
         ("src/server/", "raft_state".to_owned(), "machine"),
-        ("src/client/tls/", file_module_path("src/client/").remove(0), "tls"),
         ("src/commands/etcd/", file_module_path("src/commands/").remove(0), "etcd"),
     ];
     let sources = load_sources();
@@ -434,4 +436,28 @@ fn functions_linked_from_architecture_doc_exist() {
         link_count > 20,
         "too few function links found; the write and read paths should have them"
     );
+}
+
+/// The tolerance spares most changes an edit of the page.
+#[test]
+fn crate_sizes_in_architecture_doc_are_within_a_tenth() {
+    let page = fs::read_to_string(repo_root().join("docs/architecture.md"))
+        .expect("failed to read docs/architecture.md");
+    let mut sizes = BTreeMap::<String, usize>::new();
+    for SourceFile { path, crate_dir, text } in load_sources() {
+        if path.starts_with(&format!("src/{crate_dir}/")) && !path.contains("/tests") {
+            *sizes.entry(crate_dir).or_default() +=
+                code_lines(&text).filter(|(_, line)| !line.is_empty()).count();
+        }
+    }
+    let mut violations = Vec::new();
+    for (name, size) in sizes {
+        let cell =
+            page.split(&format!("\n| `{name}` | ")).nth(1).and_then(|row| row.split(' ').next());
+        let stated = cell.and_then(|cell| cell.replace(',', "").parse().ok()).unwrap_or(0);
+        if size.abs_diff(stated) > size / 10 {
+            violations.push(format!("docs/architecture.md: {name} has {size} lines, not {stated}"));
+        }
+    }
+    assert_no_violations(&violations);
 }
