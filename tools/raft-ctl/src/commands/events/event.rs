@@ -36,6 +36,23 @@ pub(crate) struct Event {
     pub(crate) json_line: String,
 }
 
+/// The name of an event's field. Create it with [`field!`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Field(pub(crate) &'static str);
+
+/// Names a field of one or more events: `field!(Voted | VoteRefused, candidate)`. It is a compile
+/// error if the definition of one of them lacks the field.
+macro_rules! field {
+    ($($event:ident)|+, $name:ident) => {{
+        $(const _: () = assert!(
+            raft_model::events::LogEvent::$event.definition().accepts_field(stringify!($name)),
+            concat!(stringify!($event), " lacks the field ", stringify!($name))
+        );)+
+        $crate::commands::events::Field(stringify!($name))
+    }};
+}
+pub(crate) use field;
+
 /// The serde representation of an event.
 #[derive(Deserialize)]
 struct RawEvent {
@@ -137,13 +154,13 @@ impl Event {
         LogEvent::parse(&self.name)
     }
 
-    pub(crate) fn detail(&self, name: &str) -> Option<&Value> {
+    pub(crate) fn detail(&self, Field(name): Field) -> Option<&Value> {
         self.details.iter().find(|(key, _)| key == name).map(|(_, value)| value)
     }
 
-    /// Returns the detail `name` as a node id.
-    pub(super) fn node_detail(&self, name: &str) -> Option<NodeId> {
-        let number = self.detail(name)?.as_u64()?;
+    /// Returns a detail as a node id.
+    pub(super) fn node_detail(&self, field: Field) -> Option<NodeId> {
+        let number = self.detail(field)?.as_u64()?;
         NodeId::new(number.try_into().ok()?)
     }
 

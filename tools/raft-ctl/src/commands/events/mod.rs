@@ -29,9 +29,9 @@ use raft_ctl_core::parallel::parallel_map;
 use raft_ctl_core::signals;
 use raft_model::events::HealthCode;
 
-pub(crate) use self::event::Event;
 #[cfg(test)]
 pub(crate) use self::event::test_event;
+pub(crate) use self::event::{Event, Field, field};
 pub(super) use self::feed::EventFeed;
 pub(super) use self::narrative::{NarrativeStep, latest_steps};
 use self::source::EventSource;

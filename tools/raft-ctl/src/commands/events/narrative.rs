@@ -8,7 +8,7 @@ use raft_model::NodeId;
 use raft_model::events::{LogEvent, RoleChangeReason};
 use serde::Serialize;
 
-use super::Event;
+use super::{Event, field};
 
 /// A node's role, simplified for display.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -199,7 +199,7 @@ fn guess_exit_from_peers(node: NodeId, later_events: &[Event]) -> Option<ExitGue
         return None;
     }
     let reports_closed_port = |event: &Event| {
-        event.node_detail("leader") == Some(node)
+        event.node_detail(field!(LeaderSilent, leader)) == Some(node)
             && role_change_reason(event) == Some(RoleChangeReason::LeaderPortClosed)
     };
     let is_port_closed = later_events.iter().any(reports_closed_port);
@@ -209,16 +209,16 @@ fn guess_exit_from_peers(node: NodeId, later_events: &[Event]) -> Option<ExitGue
 /// Whether `node` recorded `event`, or sent the message that caused it.
 fn is_sign_of_life(event: &Event, node: NodeId) -> bool {
     let sender = match event.kind() {
-        Some(LogEvent::Connected) => event.node_detail("peer"),
-        Some(LogEvent::Voted) => event.node_detail("candidate"),
-        Some(LogEvent::Leader) => event.node_detail("leader"),
+        Some(LogEvent::Connected) => event.node_detail(field!(Connected, peer)),
+        Some(LogEvent::Voted) => event.node_detail(field!(Voted, candidate)),
+        Some(LogEvent::Leader) => event.node_detail(field!(Leader, leader)),
         _ => None,
     };
     event.node == node || sender == Some(node)
 }
 
 fn role_change_reason(event: &Event) -> Option<RoleChangeReason> {
-    RoleChangeReason::parse(event.detail("reason")?.as_str()?)
+    RoleChangeReason::parse(event.detail(field!(Role | LeaderSilent, reason))?.as_str()?)
 }
 
 /// Returns `None` if the event isn't part of the narrative. `previous_role` is `None` for a node's
@@ -238,13 +238,13 @@ fn row_for_event(event: &Event, previous_role: Option<DisplayRole>) -> Option<Na
         LogEvent::Stopped => NarrativeRow::new(event, DisplayRole::Down, "stops".to_owned()),
         // A killed node records nothing, so this is the only sign that it is gone.
         LogEvent::ConnectionDropped => {
-            let peer = event.node_detail("peer")?;
+            let peer = event.node_detail(field!(ConnectionDropped, peer))?;
             let action = format!("loses its connection to node {peer}");
             NarrativeRow { lost_peer: Some(peer), ..NarrativeRow::new(event, current_role, action) }
         }
         LogEvent::Role => row_for_role_change(event, current_role)?,
         LogEvent::Voted => {
-            let candidate = event.node_detail("candidate")?;
+            let candidate = event.node_detail(field!(Voted, candidate))?;
             let action = format!("votes for node {candidate} in term {term}");
             NarrativeRow {
                 voted_for: Some(candidate),
@@ -252,7 +252,8 @@ fn row_for_event(event: &Event, previous_role: Option<DisplayRole>) -> Option<Na
             }
         }
         LogEvent::Leader => {
-            let leader = event.node_detail("leader").filter(|leader| *leader != event.node)?;
+            let leader =
+                event.node_detail(field!(Leader, leader)).filter(|leader| *leader != event.node)?;
             NarrativeRow::new(
                 event,
                 DisplayRole::Follower,

@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use raft_model::events::LogEvent;
 
 use super::timeline::{EventsByNode, TimedEvent};
+use crate::commands::events::{Field, field};
 
 /// How long after the end of an election a vote may still be cast. Only a stalled node votes later.
 pub(super) const MAX_VOTE_DELAY_MILLIS: i64 = 100;
@@ -64,7 +65,8 @@ fn compensate_clock_steps(events: &mut [TimedEvent<'_>]) {
     for event in events.iter_mut().rev() {
         event.at += later_steps_millis;
         if event.is(LogEvent::ClockSet) {
-            later_steps_millis += event.millis_detail("by_seconds").unwrap_or_default();
+            later_steps_millis +=
+                event.millis_detail(field!(ClockSet, by_seconds)).unwrap_or_default();
         }
     }
 }
@@ -143,14 +145,14 @@ fn find_wins(events: &EventsByNode<'_>) -> BTreeMap<u64, ElectionWin> {
 
 /// Compares a node's clock with the winner's. `None` if its events show nothing of the election.
 fn offset_bounds(events: &[TimedEvent<'_>], term: u64, win: &ElectionWin) -> Option<OffsetBounds> {
-    let find_event = |kind, winner_field: &str| {
+    let find_event = |kind, winner_field: Field| {
         events.iter().position(|event| {
             let names_winner = event.node_detail(winner_field) == Some(win.winner);
             event.is(kind) && event.term() == term && names_winner
         })
     };
-    let vote_index = find_event(LogEvent::Voted, "candidate");
-    let leader_event_index = find_event(LogEvent::Leader, "leader");
+    let vote_index = find_event(LogEvent::Voted, field!(Voted, candidate));
+    let leader_event_index = find_event(LogEvent::Leader, field!(Leader, leader));
 
     // If the clock were further ahead, the node would have voted before the vote request, or
     // learned of the leader before the election.

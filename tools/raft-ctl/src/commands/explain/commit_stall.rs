@@ -24,6 +24,7 @@ use super::overload::Overload;
 use super::time_span::{ONGOING, TimeSpan};
 use super::timeline::{TimedEvent, Timeline, is_majority};
 use super::write_pause::WritePause;
+use crate::commands::events::field;
 use crate::commands::network::{Link, LossSite};
 
 /// Shorter stalls are ignored, since times on different nodes can't be compared much more
@@ -197,8 +198,8 @@ fn slow_commits(timeline: &Timeline<'_>, leader: u16, tenure: TimeSpan) -> Vec<(
     let events = timeline.node_events(leader).iter().copied();
     let reports: Vec<_> = events.filter(|event| event.is(LogEvent::SlowCommit)).collect();
     let waits = reports.iter().enumerate().filter_map(|(index, report)| {
-        let wait = report.reported_span("seconds")?.intersection(tenure)?;
-        let repeats = report.u64_detail("repeated").unwrap_or_default();
+        let wait = report.reported_span(field!(SlowCommit, seconds))?.intersection(tenure)?;
+        let repeats = report.u64_detail(field!(SlowCommit, repeated)).unwrap_or_default();
         Some((wait, estimate_unrecorded_millis(&reports[..index], wait, repeats)))
     });
     waits.filter(|(wait, _)| wait.duration_millis() >= MIN_STALL_MILLIS).collect()
@@ -287,7 +288,7 @@ fn silent_since(timeline: &Timeline<'_>, follower: u16, leader: u16) -> Option<i
             && (event.is(LogEvent::PeerSilent) || event.is(LogEvent::Connected))
     })?;
     // A `connected` event has no `seconds` field, so the result is `None` after a new connection.
-    let silence = last_report.reported_span("seconds")?;
+    let silence = last_report.reported_span(field!(PeerSilent, seconds))?;
     Some(silence.start)
 }
 

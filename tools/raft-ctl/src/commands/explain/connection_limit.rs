@@ -9,6 +9,7 @@ use super::formatting::{format_leader, format_time_of_day, format_timestamp};
 use super::time_span::TimeSpan;
 use super::timeline::{TimedEvent, Timeline};
 use super::write_pause::WritePause;
+use crate::commands::events::field;
 
 /// Rejections that are at most this far apart form one incident, since a node doesn't record every
 /// rejection.
@@ -61,7 +62,7 @@ fn past_pause(first: &TimedEvent<'_>, last: &TimedEvent<'_>) -> WritePause {
         format!(
             "{} couldn't accept connections: {}",
             format_leader(leader),
-            first.str_detail("reason")
+            first.str_detail(field!(AcceptFailed, reason))
         )
     } else {
         format!("{} had reached its connection limit", format_leader(leader))

@@ -8,6 +8,7 @@ use super::cause::{Cause, CauseCode};
 use super::formatting::format_leader;
 use super::leader_change::LeaderChange;
 use super::time_span::TimeSpan;
+use crate::commands::events::field;
 
 /// Connections that were dropped up to this long before the period of interest still count.
 const LOOKBACK_MILLIS: i64 = 1000;
@@ -124,10 +125,12 @@ impl LeaderChange<'_> {
                 .rfind(|event| event.is(LogEvent::Configuration))
         };
         let configurations = self.timeline.nodes().filter_map(last_configuration_seen_by);
-        let Some(latest) = configurations.max_by_key(|event| event.u64_detail("index")) else {
+        let Some(latest) =
+            configurations.max_by_key(|event| event.u64_detail(field!(Configuration, index)))
+        else {
             return false;
         };
-        !parse_members(latest.str_detail("members"))
+        !parse_members(latest.str_detail(field!(Configuration, members)))
             .any(|member| member == (node, Some(MemberRole::Voter)))
     }
 }

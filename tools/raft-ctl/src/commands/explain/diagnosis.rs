@@ -14,6 +14,7 @@ use super::leader_change::{LeaderChange, Leadership};
 use super::node_fault::NodeFault;
 use super::time_span::TimeSpan;
 use super::timeline::TimedEvent;
+use crate::commands::events::field;
 
 /// How long a shutdown may take, from the leadership transfer until the connections are closed.
 pub(super) const MAX_SHUTDOWN_MILLIS: i64 = 5000;
@@ -63,7 +64,7 @@ impl<'a> LeaderChange<'a> {
         // One error is quoted, if possible the leader's.
         let first_error = || exited_nodes.iter().find_map(|node| self.fatal_error(*node));
         if let Some(error) = self.fatal_error(old.leader).or_else(first_error) {
-            let reason = fd_limit::rewrite_advice(error.str_detail("reason"));
+            let reason = fd_limit::rewrite_advice(error.str_detail(field!(Stopped, reason)));
             message += &format!("; node {} said: {reason}", error.node_id());
         }
 
@@ -107,7 +108,8 @@ impl<'a> LeaderChange<'a> {
 
     /// The node's `stop_event`, if it has a non-zero exit code.
     fn fatal_error(&self, node: u16) -> Option<&'a TimedEvent<'a>> {
-        self.stop_event(node).filter(|event| event.u64_detail("code").is_some_and(|code| code != 0))
+        self.stop_event(node)
+            .filter(|event| event.u64_detail(field!(Stopped, code)).is_some_and(|code| code != 0))
     }
 
     fn exit_condition(&self, node: u16) -> NodeCondition {

@@ -21,6 +21,7 @@ use super::formatting::{format_millis, format_time_of_day, format_timestamp};
 use super::leader_change::LeaderChange;
 use super::silence::ExitEvidence;
 use super::votes::Vote;
+use crate::commands::events::field;
 
 /// How many lost elections get a sentence each. Further ones are counted.
 const MAX_LISTED_LOSERS: usize = 3;
@@ -209,7 +210,7 @@ impl LeaderChange<'_> {
         if step_event.at < lost_at - CLOCK_STEP_WINDOW_MILLIS {
             return None;
         }
-        let step_millis = step_event.millis_detail("by_seconds")?;
+        let step_millis = step_event.millis_detail(field!(ClockSet, by_seconds))?;
         let direction = if step_millis < 0 { "back" } else { "forward" };
         let step = format_millis(step_millis.saturating_abs());
         Some(format!(

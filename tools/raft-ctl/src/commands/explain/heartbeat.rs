@@ -6,6 +6,7 @@ use raft_model::events::LogEvent;
 
 use super::formatting::{format_leader, format_millis, to_sentence};
 use super::timeline::{TimedEvent, Timeline};
+use crate::commands::events::field;
 
 impl Timeline<'_> {
     /// Returns a description if `follower` timed out on the leader of `term`, and their settings
@@ -15,11 +16,13 @@ impl Timeline<'_> {
             self.node_events(node).iter().rfind(|event| event.is(kind) && event.term() == term)
         };
         let silence = last_in_term(follower, LogEvent::LeaderSilent)?;
-        let leader = silence.node_detail("leader")?;
+        let leader = silence.node_detail(field!(LeaderSilent, leader))?;
         let leader_ready = last_in_term(leader, LogEvent::LeaderReady)?;
         // Nodes of earlier versions record neither of these details.
-        let heartbeat_interval = leader_ready.millis_detail("heartbeat_seconds")?;
-        let election_timeout = silence.millis_detail("election_timeout_seconds")?;
+        let heartbeat_interval =
+            leader_ready.millis_detail(field!(LeaderReady, heartbeat_seconds))?;
+        let election_timeout =
+            silence.millis_detail(field!(LeaderSilent, election_timeout_seconds))?;
         if heartbeat_interval < election_timeout {
             return None;
         }

@@ -19,6 +19,7 @@ use super::formatting::{format_leader, format_nodes, format_time_of_day};
 use super::leader_change::LeaderChange;
 use super::time_span::{ONGOING, TimeSpan};
 use super::timeline::{TimedEvent, Timeline, is_majority};
+use crate::commands::events::field;
 
 /// The events in which a node reports an identity problem, along with advice.
 const IDENTITY_EVENTS: [LogEvent; 4] = [
@@ -55,8 +56,11 @@ impl<'a> Timeline<'a> {
         }
         // Only releases up to 0.10 are accused by their peers. Later ones report their own loss.
         let is_own_report = event.node_id() == node && event.is(LogEvent::Regressed);
-        let reason =
-            if is_own_report { event.str_detail("detail") } else { event.drop_reason(node)? };
+        let reason = if is_own_report {
+            event.str_detail(field!(Regressed, detail))
+        } else {
+            event.drop_reason(node)?
+        };
         let is_wiped = is_rejection_with(HelloRejection::WIPED, reason);
         // If the member itself was running, the rejection concerns a second process with its id.
         let lacks_data =
@@ -136,7 +140,8 @@ impl<'a> Timeline<'a> {
         IDENTITY_EVENTS.into_iter().filter_map(|kind| {
             let event =
                 self.all_events().filter(|event| event.is(kind)).max_by_key(|event| event.at)?;
-            let summary = event.str_detail("detail").split(". ").next()?;
+            let field = field!(EntriesSetAside | Regressed | SecondClaimant | OtherCluster, detail);
+            let summary = event.str_detail(field).split(". ").next()?;
             Some(format!(
                 "At {}, node {} found that {summary}.",
                 format_time_of_day(event.at),

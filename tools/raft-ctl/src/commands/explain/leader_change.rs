@@ -7,6 +7,7 @@ use raft_model::events::{LogEvent, RoleChangeReason};
 
 use super::time_span::ONGOING;
 use super::timeline::{TimedEvent, Timeline};
+use crate::commands::events::field;
 
 /// A term that had a leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -72,10 +73,11 @@ fn infer_leadership(event: &TimedEvent<'_>) -> Option<Leadership> {
         return None;
     }
     let (leader, led_at) = match event.kind() {
-        Some(LogEvent::Leader) => (event.node_detail("leader")?, event.at),
+        Some(LogEvent::Leader) => (event.node_detail(field!(Leader, leader))?, event.at),
         Some(LogEvent::LeaderSilent) => {
-            let last_contact_at = event.at - event.millis_detail("seconds").unwrap_or_default();
-            (event.node_detail("leader")?, last_contact_at)
+            let last_contact_at =
+                event.at - event.millis_detail(field!(LeaderSilent, seconds)).unwrap_or_default();
+            (event.node_detail(field!(LeaderSilent, leader))?, last_contact_at)
         }
         _ if event.role() == "leader" => (event.node_id(), event.at),
         _ => return None,

@@ -8,6 +8,7 @@ use raft_wire::released_text::DisconnectCause;
 use super::formatting::format_time_of_day;
 use super::time_span::{ONGOING, TimeSpan};
 use super::timeline::{TimedEvent, Timeline};
+use crate::commands::events::field;
 
 /// Reasons for which a node closes a healthy connection.
 const BENIGN_DROP_REASONS: [CloseReason; 2] =
@@ -49,7 +50,7 @@ impl<'a> TimedEvent<'a> {
         if !self.is(LogEvent::ConnectionDropped) || !self.has_peer(peer) {
             return None;
         }
-        let reason = self.str_detail("reason");
+        let reason = self.str_detail(field!(ConnectionDropped, reason));
         let is_benign =
             CloseReason::parse(reason).is_some_and(|reason| BENIGN_DROP_REASONS.contains(&reason));
         (!is_benign).then_some(reason)
@@ -145,7 +146,7 @@ impl<'a> Timeline<'a> {
         Some(format!(
             "node {} said of node {peer}: {}",
             error_event.node_id(),
-            error_event.str_detail("reason")
+            error_event.str_detail(field!(ConnectionDropped, reason))
         ))
     }
 

@@ -20,6 +20,7 @@ use super::leader_change::{LeaderChange, Leadership};
 use super::node_fault::NodeFault;
 use super::silence::{LeaderSilence, REACTION_TIME_MILLIS};
 use super::time_span::TimeSpan;
+use crate::commands::events::field;
 
 /// An old leader that learns of the new leader within this time is considered able to receive, even
 /// if the silence was shorter.
@@ -43,8 +44,9 @@ impl LeaderChange<'_> {
         let event = leader_events
             .iter()
             .rfind(|event| event.is(LogEvent::QuorumLost) && event.term() == old.term)?;
-        let silence = TimeSpan::ending_at(event.at, event.millis_detail("seconds")?.max(0));
-        let node_ids = split_node_ids(event.str_detail("silent"));
+        let silence =
+            TimeSpan::ending_at(event.at, event.millis_detail(field!(QuorumLost, seconds))?.max(0));
+        let node_ids = split_node_ids(event.str_detail(field!(QuorumLost, silent)));
         let silent_nodes = node_ids.filter_map(|id| id.parse().ok()).collect();
         Some(QuorumLoss { silence, silent_nodes })
     }
@@ -290,7 +292,7 @@ impl LeaderChange<'_> {
             .any(|event| event.is(LogEvent::Leader) && event.at <= receive_deadline);
         let old_never_reached_new = events_in_new_term(new.leader)
             .filter(|event| event.is(LogEvent::PeerSilent) && event.has_peer(old_leader))
-            .filter_map(|event| event.reported_span("seconds"))
+            .filter_map(|event| event.reported_span(field!(PeerSilent, seconds)))
             // A silence that begins well after the election has another cause.
             .any(|peer_silence| peer_silence.start <= new.elected_at + REACTION_TIME_MILLIS);
         new_reached_old && old_never_reached_new

@@ -12,6 +12,7 @@ use super::fd_limit;
 use super::formatting::{format_leader, format_millis, format_time_of_day};
 use super::time_span::{ONGOING, TimeSpan};
 use super::timeline::{TimedEvent, Timeline};
+use crate::commands::events::field;
 
 /// An exit code above this value means that a signal terminated the process.
 const SIGNAL_EXIT_BASE: u64 = 128;
@@ -147,12 +148,12 @@ fn classify_exit<'a>(last_event: &TimedEvent<'a>, restarted_at: Option<i64>) -> 
         return NodeFault::Killed { restarted_at };
     }
     let at = last_event.at;
-    let exit_code = last_event.u64_detail("code").unwrap_or_default();
+    let exit_code = last_event.u64_detail(field!(Stopped, code)).unwrap_or_default();
     let is_by_signal = exit_code > SIGNAL_EXIT_BASE && exit_code != ABORT_EXIT_CODE;
     if exit_code == 0 || is_by_signal {
         NodeFault::Stopped { at, restarted_at }
     } else {
-        NodeFault::Failed { at, exit_code, reason: last_event.str_detail("reason") }
+        NodeFault::Failed { at, exit_code, reason: last_event.str_detail(field!(Stopped, reason)) }
     }
 }
 
@@ -181,13 +182,15 @@ impl TimedEvent<'_> {
             LogEvent::SlowSync => {
                 // If the event aggregates several syncs, `took_seconds` may be the duration of an
                 // earlier one.
-                let last_sync = self.reported_span("last_seconds");
-                let span = last_sync.or_else(|| self.reported_span("took_seconds"))?;
+                let last_sync = self.reported_span(field!(SlowSync, last_seconds));
+                let span =
+                    last_sync.or_else(|| self.reported_span(field!(SlowSync, took_seconds)))?;
                 Some(SlowSync { span, is_finished: true })
             }
-            LogEvent::DiskWaits => {
-                Some(SlowSync { span: self.reported_span("since_seconds")?, is_finished: false })
-            }
+            LogEvent::DiskWaits => Some(SlowSync {
+                span: self.reported_span(field!(DiskWaits, since_seconds))?,
+                is_finished: false,
+            }),
             _ => None,
         }
     }
@@ -197,13 +200,14 @@ impl TimedEvent<'_> {
         if !self.is(LogEvent::WasAway) {
             return None;
         }
-        let span = self.reported_span("seconds")?;
+        let span = self.reported_span(field!(WasAway, seconds))?;
         // The kernel's counters may include some time before the stall.
         let clamped_millis =
             |detail| self.millis_detail(detail).map(|millis| millis.min(span.duration_millis()));
-        let (Some(ran_millis), Some(waited_millis)) =
-            (clamped_millis("ran_seconds"), clamped_millis("waited_seconds"))
-        else {
+        let (Some(ran_millis), Some(waited_millis)) = (
+            clamped_millis(field!(WasAway, ran_seconds)),
+            clamped_millis(field!(WasAway, waited_seconds)),
+        ) else {
             return Some(EventLoopStall { span, reason: StallReason::Unknown });
         };
         let is_most_of_span = |millis: i64| 2 * millis >= span.duration_millis();

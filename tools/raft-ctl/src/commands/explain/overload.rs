@@ -13,6 +13,7 @@ use super::slow_execution;
 use super::time_span::{ONGOING, TimeSpan};
 use super::timeline::{TimedEvent, Timeline};
 use super::write_pause::WritePause;
+use crate::commands::events::field;
 
 /// What the JSON output says about an overload. The numbers are lower bounds unless the leader has
 /// recorded its end.
@@ -67,12 +68,12 @@ impl<'a> Overload<'a> {
     fn from_reports(timeline: &Timeline<'a>, reports: &[TimedEvent<'a>]) -> Option<Overload<'a>> {
         let (first, last) = (reports.first()?, reports.last()?);
         // Each report has the whole duration so far, so evicted events don't hide the start.
-        let start = first.reported_span("seconds")?.start;
+        let start = first.reported_span(field!(Overloaded | OverloadEnded, seconds))?.start;
         let (ending, end) = if last.is(LogEvent::OverloadEnded) {
             let is_leader = last.role() == "leader";
             let ending =
                 if is_leader { OverloadEnding::Recovered } else { OverloadEnding::LeaderChanged };
-            (ending, start + last.millis_detail("seconds")?)
+            (ending, start + last.millis_detail(field!(OverloadEnded, seconds))?)
         } else {
             let node = last.node_id();
             let events = timeline.node_events(node);
@@ -139,7 +140,7 @@ impl<'a> Overload<'a> {
                 format!("was overloaded for {duration} from {time} on")
             }
         };
-        let resource = last.str_detail("resource");
+        let resource = last.str_detail(field!(Overloaded | OverloadEnded, resource));
         let mut message = diagnose(resource);
         let executions = slow_execution::find_pauses(timeline, |delay| self.explains(delay));
         let mut slow_work: BTreeSet<String> =
@@ -154,13 +155,14 @@ impl<'a> Overload<'a> {
         let other_resources: BTreeSet<&str> = self
             .reports
             .iter()
-            .map(|report| report.str_detail("resource"))
+            .map(|report| report.str_detail(field!(Overloaded | OverloadEnded, resource)))
             .filter(|other| *other != resource)
             .collect();
         for other in other_resources {
             sentences.push(format!("Earlier, the leader reported that {}.", diagnose(other)));
         }
-        let rejected_writes = last.u64_detail("rejected").unwrap_or_default();
+        let rejected_writes =
+            last.u64_detail(field!(Overloaded | OverloadEnded, rejected)).unwrap_or_default();
         sentences.push(self.describe_rejections(rejected_writes));
         sentences.extend(slow_work.iter().map(|work| format!("Meanwhile {work}.")));
         sentences.extend(self.describe_ending());

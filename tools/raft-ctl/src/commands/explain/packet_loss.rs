@@ -7,6 +7,7 @@ use raft_model::events::LogEvent;
 use super::formatting::{format_time_of_day, to_sentence};
 use super::time_span::{ONGOING, TimeSpan};
 use super::timeline::Timeline;
+use crate::commands::events::field;
 use crate::commands::network::{Link, LossSite, locate_loss};
 
 /// A period in which one node measured loss on a link.
@@ -63,7 +64,9 @@ impl Timeline<'_> {
     fn losses_seen_by(&self, node: u16) -> Vec<LossPeriod> {
         let events = self.node_events(node);
         let periods = events.iter().enumerate().filter_map(|(index, event)| {
-            let peer = event.is(LogEvent::PacketLoss).then(|| event.node_detail("peer"))??;
+            let peer = event
+                .is(LogEvent::PacketLoss)
+                .then(|| event.node_detail(field!(PacketLoss, peer)))??;
             let mut later = events[index..].iter();
             let mut end = event.at;
             let has_ended = later.any(|next| {
@@ -75,7 +78,7 @@ impl Timeline<'_> {
                 next.is(LogEvent::PacketLossEnded) && next.has_peer(peer)
             });
             let end = if !has_ended && self.is_running(node) { ONGOING } else { end };
-            let start = event.reported_span("seconds")?.start;
+            let start = event.reported_span(field!(PacketLoss, seconds))?.start;
             Some((TimeSpan { start, end }, Link::new(node, peer)))
         });
         periods.collect()

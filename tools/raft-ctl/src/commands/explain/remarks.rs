@@ -8,6 +8,7 @@ use raft_ops::metrics::quorum::LARGE_MESSAGES_ADVICE;
 use super::formatting::{format_millis, format_time_of_day, to_sentence};
 use super::time_span::TimeSpan;
 use super::timeline::Timeline;
+use crate::commands::events::field;
 
 /// Smaller clock offsets aren't mentioned.
 const MIN_NOTABLE_OFFSET_MILLIS: i64 = 100;
@@ -37,7 +38,9 @@ fn large_message_warnings(timeline: &Timeline<'_>, since: i64) -> impl Iterator<
     let since = since.saturating_sub(LOSS_REPORT_MARGIN_MILLIS);
     let mut last_reports = BTreeMap::new();
     for event in timeline.all_events().filter(|event| event.is(LogEvent::LargeMessagesLost)) {
-        if let Some(peer) = event.node_detail("peer").filter(|_| event.at >= since) {
+        if let Some(peer) =
+            event.node_detail(field!(LargeMessagesLost, peer)).filter(|_| event.at >= since)
+        {
             last_reports.insert((event.node_id(), peer), event.at);
         }
     }

@@ -12,6 +12,7 @@ use raft_model::events::{LogEvent, RoleChangeReason};
 use super::leader_change::LeaderChange;
 use super::time_span::TimeSpan;
 use super::timeline::TimedEvent;
+use crate::commands::events::field;
 
 /// How long a node may take to process a received message, or to notice a timeout.
 pub(super) const REACTION_TIME_MILLIS: i64 = 250;
@@ -47,10 +48,13 @@ impl LeaderChange<'_> {
         let report = self.events_since_following(follower).iter().rfind(|event| {
             event.is(LogEvent::LeaderSilent)
                 && event.term() == old.term
-                && event.node_detail("leader") == Some(old.leader)
+                && event.node_detail(field!(LeaderSilent, leader)) == Some(old.leader)
         })?;
-        let span = TimeSpan::ending_at(report.at, report.millis_detail("seconds")?.max(0));
-        let is_connected = report.bool_detail("connected").unwrap_or_default();
+        let span = TimeSpan::ending_at(
+            report.at,
+            report.millis_detail(field!(LeaderSilent, seconds))?.max(0),
+        );
+        let is_connected = report.bool_detail(field!(LeaderSilent, connected)).unwrap_or_default();
         let exit_evidence = match report.role_change_reason() {
             Some(RoleChangeReason::LeaderPortClosed) => Some(ExitEvidence::PortClosed),
             Some(RoleChangeReason::LeaderRestarted) => Some(ExitEvidence::Restarted),

@@ -13,6 +13,7 @@ use super::formatting::{format_leader, format_millis, format_timestamp, join_wit
 use super::time_span::TimeSpan;
 use super::timeline::{TimedEvent, Timeline};
 use super::write_pause::WritePause;
+use crate::commands::events::field;
 
 /// Reports that are at most this far apart belong to one incident. During a long series of slow
 /// executions, a node records only one report in ten seconds.
@@ -60,16 +61,16 @@ impl<'a> SlowExecutionSeries<'a> {
         // Neither a follower's state machine nor a snapshot iterator delays writes.
         if event.is(LogEvent::SlowMachine)
             && event.role() == "leader"
-            && event.str_detail("method") != SNAPSHOT_CHUNKS_METHOD
+            && event.str_detail(field!(SlowMachine, method)) != SNAPSHOT_CHUNKS_METHOD
         {
-            methods.insert(event.str_detail("method"));
+            methods.insert(event.str_detail(field!(SlowMachine, method)));
         } else if !event.is(LogEvent::SlowExecution) {
             return None;
         }
-        let busy_millis = event.millis_detail("seconds")?;
+        let busy_millis = event.millis_detail(field!(SlowMachine | SlowExecution, seconds))?;
         let mut longest_runs = BTreeMap::new();
-        if let Some(run_millis) = event.millis_detail("script_seconds") {
-            longest_runs.insert(event.str_detail("script"), run_millis);
+        if let Some(run_millis) = event.millis_detail(field!(SlowExecution, script_seconds)) {
+            longest_runs.insert(event.str_detail(field!(SlowExecution, script)), run_millis);
         }
         let span = TimeSpan::ending_at(event.at, busy_millis);
         Some(SlowExecutionSeries {

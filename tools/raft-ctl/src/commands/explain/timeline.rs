@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::clock_skew;
 use super::formatting::format_nodes;
 use super::time_span::{ONGOING, TimeSpan};
-use crate::commands::events::{ClusterEvents, Event, MissingEvents};
+use crate::commands::events::{ClusterEvents, Event, Field, MissingEvents, field};
 
 /// Durations in event details are clamped to a hundred years, so that sums of times can't overflow.
 /// The limit is that high because a clock may have been stepped forward from 1970.
@@ -63,40 +63,41 @@ impl<'a> TimedEvent<'a> {
 
     /// Whether the event concerns the node's connection to `peer`.
     pub(super) fn has_peer(&self, peer: u16) -> bool {
-        self.node_detail("peer") == Some(peer)
+        self.node_detail(field!(Connected | ConnectionDropped | PeerSilent | PacketLossEnded, peer))
+            == Some(peer)
     }
 
     /// Returns a string detail, or an empty string if it is absent.
-    pub(super) fn str_detail(&self, key: &str) -> &'a str {
+    pub(super) fn str_detail(&self, key: Field) -> &'a str {
         self.raw.detail(key).and_then(Value::as_str).unwrap_or_default()
     }
 
     /// The reason of a `role`, `leader_silent` or `transfer` event, if this release knows it.
     pub(super) fn role_change_reason(&self) -> Option<RoleChangeReason> {
-        RoleChangeReason::parse(self.str_detail("reason"))
+        RoleChangeReason::parse(self.str_detail(field!(Role | LeaderSilent | Transfer, reason)))
     }
 
-    pub(super) fn u64_detail(&self, key: &str) -> Option<u64> {
+    pub(super) fn u64_detail(&self, key: Field) -> Option<u64> {
         self.raw.detail(key)?.as_u64()
     }
 
     /// Returns a detail as a node id.
-    pub(super) fn node_detail(&self, key: &str) -> Option<u16> {
+    pub(super) fn node_detail(&self, key: Field) -> Option<u16> {
         self.u64_detail(key)?.try_into().ok()
     }
 
-    pub(super) fn bool_detail(&self, key: &str) -> Option<bool> {
+    pub(super) fn bool_detail(&self, key: Field) -> Option<bool> {
         self.raw.detail(key)?.as_bool()
     }
 
     /// A detail in seconds, converted to milliseconds. It may be negative.
-    pub(super) fn millis_detail(&self, key: &str) -> Option<i64> {
+    pub(super) fn millis_detail(&self, key: Field) -> Option<i64> {
         let seconds = self.raw.detail(key)?.as_f64()?;
         Some((seconds.clamp(-MAX_DETAIL_SECONDS, MAX_DETAIL_SECONDS) * 1000.0).round() as i64)
     }
 
     /// The span that ends at this event, and whose duration in seconds is the detail `key`.
-    pub(super) fn reported_span(&self, key: &str) -> Option<TimeSpan> {
+    pub(super) fn reported_span(&self, key: Field) -> Option<TimeSpan> {
         Some(TimeSpan::ending_at(self.at, self.millis_detail(key)?))
     }
 }
@@ -219,9 +220,10 @@ impl<'a> Timeline<'a> {
     /// known nodes count.
     pub(super) fn voters_at(&self, at: i64) -> Vec<u16> {
         let earlier = self.configurations.iter().filter(|configuration| configuration.at <= at);
-        let latest = earlier.max_by_key(|configuration| configuration.u64_detail("index"));
+        let latest = earlier
+            .max_by_key(|configuration| configuration.u64_detail(field!(Configuration, index)));
         let voters: BTreeSet<u16> = match latest {
-            Some(latest) => parse_members(latest.str_detail("members"))
+            Some(latest) => parse_members(latest.str_detail(field!(Configuration, members)))
                 .filter(|(_, role)| {
                     !matches!(role, Some(MemberRole::Learner | MemberRole::Joining))
                 })

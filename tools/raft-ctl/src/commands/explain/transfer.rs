@@ -12,6 +12,7 @@ use super::formatting::format_leader;
 use super::leader_change::{LeaderChange, Leadership};
 use super::time_span::TimeSpan;
 use super::timeline::TimedEvent;
+use crate::commands::events::field;
 
 /// The node id to display if no event identifies the successor.
 const UNKNOWN_NODE: u16 = 0;
@@ -34,7 +35,9 @@ impl LeaderChange<'_> {
         let leader_events = self.events_since_old_term(leader).iter();
         let transfer_events =
             leader_events.filter(|event| event.is(LogEvent::Transfer) && event.term() >= old.term);
-        let status = |event: &TimedEvent<'_>| TransferStatus::parse(event.str_detail("what"));
+        let status = |event: &TimedEvent<'_>| {
+            TransferStatus::parse(event.str_detail(field!(Transfer, what)))
+        };
         // The successor's side: a campaign that the old leader requested.
         let takeover = self.candidacy().filter(|candidacy| candidacy.is_by_transfer());
 
@@ -49,7 +52,7 @@ impl LeaderChange<'_> {
         let successor = match takeover {
             Some(takeover) => Some(takeover.node),
             None if status(last_event) == Some(TransferStatus::Done) => {
-                last_event.node_detail("to")
+                last_event.node_detail(field!(Transfer, to))
             }
             // The transfer has failed, so the leader was lost for another reason.
             None => return None,
@@ -64,7 +67,8 @@ impl LeaderChange<'_> {
             .map(|(_, event)| event)
             .find(|event| status(event) == Some(TransferStatus::Started));
         let started_at = start_event.unwrap_or(last_event).at;
-        let reason = last_event.role_change_reason().ok_or(last_event.str_detail("reason"));
+        let reason =
+            last_event.role_change_reason().ok_or(last_event.str_detail(field!(Transfer, reason)));
         Some(self.resignation_cause(&Resignation { leader, successor, started_at, reason }))
     }
 
@@ -158,14 +162,14 @@ impl LeaderChange<'_> {
             Some(bad_read) if bad_read.is(LogEvent::BadRead) => {
                 format!(
                     "can't read all of its data: {}",
-                    fd_limit::rewrite_advice(bad_read.str_detail("detail"))
+                    fd_limit::rewrite_advice(bad_read.str_detail(field!(BadRead, detail)))
                 )
             }
             Some(stop_event) => {
-                let exit_code = stop_event.u64_detail("code").unwrap_or_default();
+                let exit_code = stop_event.u64_detail(field!(Stopped, code)).unwrap_or_default();
                 format!(
                     "exited with code {exit_code}: {}",
-                    fd_limit::rewrite_advice(stop_event.str_detail("reason"))
+                    fd_limit::rewrite_advice(stop_event.str_detail(field!(Stopped, reason)))
                 )
             }
             None => "couldn't continue; no event says why".to_owned(),

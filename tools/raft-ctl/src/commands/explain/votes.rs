@@ -9,6 +9,7 @@ use super::formatting::{format_nodes, to_sentence};
 use super::leader_change::LeaderChange;
 use super::silence::REACTION_TIME_MILLIS;
 use super::timeline::TimedEvent;
+use crate::commands::events::field;
 
 /// A node's response to a vote request.
 #[derive(Clone, PartialEq, Eq, Serialize, Debug)]
@@ -27,11 +28,13 @@ impl LeaderChange<'_> {
         let mut votes = Vec::new();
         for event in self.timeline.all_events() {
             let node = event.node_id();
-            let Some(candidate) = event.node_detail("candidate") else { continue };
+            let Some(candidate) = event.node_detail(field!(Voted | VoteRefused, candidate)) else {
+                continue;
+            };
             let vote = if self.is_vote_for_winner(event, candidate) {
                 Vote { node, candidate, granted: true, reason: None }
             } else if self.is_notable_rejection(event, lost_at) {
-                let reason = Some(event.str_detail("reason").to_owned());
+                let reason = Some(event.str_detail(field!(VoteRefused, reason)).to_owned());
                 Vote { node, candidate, granted: false, reason }
             } else {
                 continue;
@@ -52,13 +55,15 @@ impl LeaderChange<'_> {
     fn is_notable_rejection(&self, event: &TimedEvent<'_>, lost_at: i64) -> bool {
         event.is(LogEvent::VoteRefused)
             && event.at >= lost_at
-            && event.u64_detail("asked_term").is_some_and(|term| self.covers_term(term))
+            && event
+                .u64_detail(field!(VoteRefused, asked_term))
+                .is_some_and(|term| self.covers_term(term))
             && !self.is_timing_race(event)
     }
 
     /// Whether a rejection is only due to timing, and reveals nothing about either node.
     fn is_timing_race(&self, rejection: &TimedEvent<'_>) -> bool {
-        match VoteRejectionReason::parse(rejection.str_detail("reason")) {
+        match VoteRejectionReason::parse(rejection.str_detail(field!(VoteRefused, reason))) {
             // Both nodes became candidates at the same time.
             Some(VoteRejectionReason::StaleTerm | VoteRejectionReason::Outranked) => true,
             // The candidate gave up on the leader just before the rejecting node did.

@@ -12,7 +12,7 @@ use raft_wire::released_text::{is_segment_error, panic_location};
 use serde_json::Value;
 
 use super::secrets;
-use crate::commands::events::Event;
+use crate::commands::events::{Event, field};
 
 /// The placeholder for a redacted string.
 pub(super) const REDACTED: &str = "(withheld)";
@@ -31,7 +31,7 @@ const EXIT_CORRUPT: u64 = 65;
 pub(super) fn redact_event(event: &mut Event) {
     let is_stop = event.kind() == Some(LogEvent::Stopped);
     let fields = event.kind().map_or(&[][..], |kind| kind.definition().fields);
-    let exit_code = event.detail("code").and_then(Value::as_u64).filter(|_| is_stop);
+    let exit_code = event.detail(field!(Stopped, code)).and_then(Value::as_u64).filter(|_| is_stop);
     for (field, value) in &mut event.details {
         match (&*value, exit_code) {
             (Value::Null | Value::Bool(_) | Value::Number(_), _) => {}
