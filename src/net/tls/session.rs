@@ -125,10 +125,11 @@ impl TlsSession {
         self.overhead_bytes = MAX_OVERHEAD_BYTES - len;
     }
 
-    /// The negotiated cipher suite.
+    /// The negotiated cipher suite and key exchange.
     #[cfg(test)]
-    pub(super) fn cipher_suite(&self) -> Option<rustls::CipherSuite> {
-        self.tls.negotiated_cipher_suite().map(|suite| suite.suite())
+    pub(super) fn algorithms(&self) -> Option<(rustls::CipherSuite, rustls::NamedGroup)> {
+        let suite = self.tls.negotiated_cipher_suite()?.suite();
+        Some((suite, self.tls.negotiated_key_exchange_group()?.name()))
     }
 
     /// Whether the handshake resumed an earlier session, which is cheaper.
