@@ -11,7 +11,7 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::version::TLS13;
 use rustls::{
-    CertificateError, CipherSuite, ClientConfig, Error, NamedGroup, RootCertStore, ServerConfig,
+    CertificateError, CipherSuite, ClientConfig, Error, RootCertStore, ServerConfig,
     SupportedCipherSuite, SupportedProtocolVersion,
 };
 
@@ -359,16 +359,15 @@ pub(super) fn build_root_store(
     Ok(Arc::new(roots))
 }
 
-/// The ring crypto provider, which builds in half the time of the alternative. It prefers AES-128
-/// and X25519, on which no attack is known. The defaults are slower: with P-384, the key exchange
-/// takes most of a handshake's CPU time.
+/// The ring crypto provider, which builds in half the time of the alternative. AES-128 is
+/// preferred: it is faster than AES-256, and no attack on either is known. The key exchange is left
+/// to rustls, which ranks P-384 above the cheaper curves, and asks a client that differs to retry.
 #[allow(deprecated, reason = "it has no post-quantum key exchange, which is known and accepted")]
 pub(super) fn crypto_provider() -> CryptoProvider {
     let mut provider = ring::default_provider();
     let is_slower =
         |suite: &SupportedCipherSuite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256;
     provider.cipher_suites.sort_by_key(is_slower);
-    provider.kx_groups.sort_by_key(|group| group.name() != NamedGroup::X25519);
     provider
 }
 

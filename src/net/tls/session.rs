@@ -125,11 +125,10 @@ impl TlsSession {
         self.overhead_bytes = MAX_OVERHEAD_BYTES - len;
     }
 
-    /// The negotiated cipher suite and key exchange.
+    /// The negotiated cipher suite.
     #[cfg(test)]
-    pub(super) fn algorithms(&self) -> Option<(rustls::CipherSuite, rustls::NamedGroup)> {
-        let suite = self.tls.negotiated_cipher_suite()?.suite();
-        Some((suite, self.tls.negotiated_key_exchange_group()?.name()))
+    pub(super) fn cipher_suite(&self) -> Option<rustls::CipherSuite> {
+        self.tls.negotiated_cipher_suite().map(|suite| suite.suite())
     }
 
     /// Whether the handshake resumed an earlier session, which is cheaper.

@@ -21,7 +21,7 @@ fn peers_authenticate_each_other_and_exchange_data() {
         let expected_subjects = [2, 1].map(|id| CertificateSubject::Node(NodeId::new(id).unwrap()));
         assert_eq!([peer_subject(&client), peer_subject(&server)], expected_subjects);
         let cipher = rustls::CipherSuite::TLS13_AES_128_GCM_SHA256;
-        assert_eq!(client.session.algorithms(), Some((cipher, rustls::NamedGroup::X25519)));
+        assert_eq!(client.session.cipher_suite(), Some(cipher));
     }
 }
 
