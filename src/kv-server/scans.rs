@@ -33,7 +33,7 @@ const MAX_PAGE_BYTES: u32 = 256 << 10;
 /// How long a scan may retain its clone of the state.
 const MAX_STATE_AGE: Duration = Duration::from_secs(60);
 
-/// The clones retained by scans may use at most `size of the current state + EXTRA_STATE_BYTES` of
+/// The clones retained by scans may use at most `size of the largest state + EXTRA_STATE_BYTES` of
 /// memory.
 const EXTRA_STATE_BYTES: u64 = 256 << 20;
 
@@ -276,7 +276,10 @@ impl ScanQueue {
         current_state: &State,
         spare_bytes: u64,
     ) {
-        let state_bytes = current_state.bytes() + current_state.key_count() * KEY_OVERHEAD_BYTES;
+        // After deletions, a retained state is larger than the current one.
+        let size = |state: &State| state.bytes() + state.key_count() * KEY_OVERHEAD_BYTES;
+        let retained_sizes = self.active.iter().map(|scan| size(&scan.state));
+        let state_bytes = retained_sizes.fold(size(current_state), u64::max);
         let max_bytes = spare_bytes.min(state_bytes + EXTRA_STATE_BYTES);
         while let Some((position, oldest)) =
             self.active.iter().enumerate().min_by_key(|(_, scan)| scan.started_at)

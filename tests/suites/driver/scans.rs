@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use raft_model::Index;
 use raft_server::driver::ClientId;
-use raft_state::kv::{InspectedPage, InspectedPart, Inspection, Query, RangeQuery, Response, Scan};
+use raft_state::kv::{
+    InspectedPage, InspectedPart, Inspection, Operation, Query, RangeQuery, Response, Scan,
+};
 use raft_wire::{Consistency, RejectionCode, ReplyBody, RequestBody};
 
 use super::cluster::{CLIENT, Cluster, ClusterSpec};
@@ -18,16 +20,20 @@ const SMALL_PAGES: Scan<'static> = Scan { max_bytes: 10_000, ..Scan::ALL };
 
 /// A single node with this many keys. Each value has 1,000 bytes.
 fn cluster_with_keys(key_count: u32) -> Cluster {
-    let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::single_node());
-    let value = "v".repeat(1000);
+    let (mut cluster, _) = Cluster::start_and_elect(ClusterSpec::single_node());
+    put_keys(&mut cluster, key_count, 1000);
+    cluster
+}
+
+fn put_keys(cluster: &mut Cluster, key_count: u32, value_bytes: usize) {
+    let value = "v".repeat(value_bytes);
     for key in 0..key_count {
-        cluster.send_put(leader, &format!("k{key:05}"), &value);
+        cluster.send_put(1, &format!("k{key:05}"), &value);
         if key % 100 == 99 {
             cluster.step();
         }
     }
     cluster.converge();
-    cluster
 }
 
 fn scan_request(scan: &Scan<'_>) -> RequestBody {
@@ -152,6 +158,31 @@ fn expired_scan_reports_the_key_to_resume_from() {
     });
     let resume_key = format!("\"k{:05}\"", page_lens.sum::<usize>());
     assert!(text.contains(&resume_key), "{text} lacks {resume_key}");
+}
+
+#[test]
+fn scan_that_retains_deleted_keys_expires_once_new_data_needs_the_memory() {
+    // The node has room for about 60 of these values.
+    let (max_memory, max_cache_bytes) = (Some(28 << 20), 256 << 10);
+    let spec = ClusterSpec { max_memory, max_cache_bytes, ..ClusterSpec::single_node() };
+    for (new_key_count, expires) in [(0, false), (28, true)] {
+        let (mut cluster, _) = Cluster::start_and_elect(spec);
+        put_keys(&mut cluster, 50, 50_000);
+        cluster.stalled_clients.insert(SLOW_CLIENT);
+        let scan_id = cluster.send_as(SLOW_CLIENT, 1, 0, scan_request(&SMALL_PAGES));
+        cluster.run_ms(20);
+        for key in (0..50).map(|key| format!("k{key:05}")) {
+            let delete = cluster.send_write(1, Operation::Delete { key: key.as_bytes() });
+            assert_eq!(cluster.wait_for_outcome(delete), "done");
+        }
+        put_keys(&mut cluster, new_key_count, 50_000);
+        cluster.resume_client(SLOW_CLIENT);
+        cluster.run_until("the scan's end", |cluster| cluster.replies.contains_key(&scan_id));
+        let body = &cluster.replies[&scan_id].body;
+        let has_expired =
+            matches!(body, ReplyBody::Refused { code: RejectionCode::ScanExpired, .. });
+        assert_eq!(has_expired, expires);
+    }
 }
 
 #[test]
