@@ -1,4 +1,4 @@
-//! Fetches the data that a corrupt node has lost from a peer.
+//! Connects a corrupt node to its peers, and fetches the data that it has lost.
 //!
 //! The repair code in `storage` reads from peers through the [`LogProvider`] trait, which this
 //! module implements with the client library. Both a node's automatic repair and `raft-ctl repair`
@@ -39,10 +39,10 @@ pub fn repair_from_peers(
             )
             .map_err(|error| ExitReason::Configuration(error.to_string()))?,
     };
-    repair.run(open_error, |address| connect(address, &auth))
+    repair.run(open_error, &|address| connect(address, &auth))
 }
 
-fn connect(address: &str, auth: &ClientAuth) -> PeerConnection<RepairClient> {
+fn connect(address: &str, auth: &ClientAuth) -> PeerConnection {
     let endpoint = Endpoint::parse(address).map_err(|error| error.to_string())?;
     let new_client = |timeout| {
         let options = Options::new(vec![endpoint.clone()]);
@@ -62,7 +62,7 @@ fn connect(address: &str, auth: &ClientAuth) -> PeerConnection<RepairClient> {
         }
         Err(client_error) => return Err(describe_client_error(client_error)),
     };
-    Ok(Ok((RepairClient::new(address.to_owned(), new_client(REQUEST_TIMEOUT)), status)))
+    Ok(Ok((Box::new(RepairClient::new(address.to_owned(), new_client(REQUEST_TIMEOUT))), status)))
 }
 
 /// Fetches data from one peer. It uses the client protocol, because a corrupt node can't act as a

@@ -37,7 +37,7 @@ pub type RepairFn = fn(StartupRepair<'_>, &str) -> Result<String, ExitReason>;
 
 /// A connection to a peer, and its status. The outer error means that the peer is unreachable, and
 /// the inner one that it rejects the connection.
-pub type PeerConnection<P> = Result<Result<(P, Box<StatusReply>), String>, String>;
+pub type PeerConnection = Result<Result<(Box<dyn LogProvider>, Box<StatusReply>), String>, String>;
 
 /// The automatic repair of a data directory that failed to open.
 pub struct StartupRepair<'a> {
@@ -52,11 +52,11 @@ pub struct StartupRepair<'a> {
 
 impl StartupRepair<'_> {
     /// Repairs the directory and returns a description of what was done. `open_error` is the reason
-    /// why it couldn't be opened.
-    pub fn run<P: LogProvider>(
+    /// why it couldn't be opened. It isn't generic, because its caller's crate is unoptimized.
+    pub fn run(
         self,
         open_error: &str,
-        connect: impl Fn(&str) -> PeerConnection<P>,
+        connect: &dyn Fn(&str) -> PeerConnection,
     ) -> Result<String, ExitReason> {
         let mut logger = EventLogger::new();
         let mut pending_repair = None;
@@ -89,7 +89,7 @@ impl StartupRepair<'_> {
                 ));
             }
             let PeerConnections { mut sources, mut failure_reasons, has_response } =
-                connect_to_peers(&peers, &repair, &connect);
+                connect_to_peers(&peers, &repair, connect);
             match repair
                 .attempt(&mut sources, &mut failure_reasons)
                 .map_err(storage_error_to_exit)?
@@ -150,19 +150,19 @@ impl StartupRepair<'_> {
 }
 
 /// The result of connecting to the other nodes.
-struct PeerConnections<P> {
-    sources: Vec<P>,
+struct PeerConnections {
+    sources: Vec<Box<dyn LogProvider>>,
     /// Why the remaining nodes can't help.
     failure_reasons: Vec<String>,
     /// Whether any peer has responded, even with a rejection.
     has_response: bool,
 }
 
-fn connect_to_peers<P>(
+fn connect_to_peers(
     addresses: &BTreeSet<String>,
     repair: &LogRepair<RealDisk>,
-    connect: impl Fn(&str) -> PeerConnection<P>,
-) -> PeerConnections<P> {
+    connect: &dyn Fn(&str) -> PeerConnection,
+) -> PeerConnections {
     let (mut sources, mut failure_reasons, mut has_response) = (Vec::new(), Vec::new(), false);
     for address in addresses {
         let result = match connect(address) {

@@ -45,6 +45,32 @@ pub trait LogProvider {
     fn wait(&mut self);
 }
 
+impl LogProvider for Box<dyn LogProvider> {
+    fn name(&self) -> String {
+        (**self).name()
+    }
+
+    fn log(&mut self, prev: &[LogId], until: Option<LogId>) -> Result<RemoteLog, String> {
+        (**self).log(prev, until)
+    }
+
+    fn fetch_lineage(&mut self) -> Result<PeerLineage, String> {
+        (**self).fetch_lineage()
+    }
+
+    fn newest_snapshot(&mut self) -> Result<Option<SnapshotId>, String> {
+        (**self).newest_snapshot()
+    }
+
+    fn piece(&mut self, snapshot: SnapshotId, offset: u64) -> Result<Bytes, String> {
+        (**self).piece(snapshot, offset)
+    }
+
+    fn wait(&mut self) {
+        (**self).wait();
+    }
+}
+
 /// The state of another node, and a part of its log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RemoteLog {
