@@ -395,6 +395,10 @@ impl ConnectError {
     pub(super) fn timed_out() -> ConnectError {
         ConnectError::Unreachable(io::ErrorKind::TimedOut.into())
     }
+
+    pub(super) fn is_timeout(&self) -> bool {
+        matches!(self, ConnectError::Unreachable(error) if error.kind() == io::ErrorKind::TimedOut)
+    }
 }
 
 /// Why a connection failed. Converts to a [`ConnectError`] during the handshake, and to a

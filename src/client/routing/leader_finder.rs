@@ -16,8 +16,9 @@ const REBALANCE_AFTER_RESPONSES: u32 = 1 << 16;
 /// The connect timeout that applies while there are other nodes to try.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The most that a client adds to that timeout after a slow TLS handshake.
-const MAX_EXTRA_CONNECT_TIME: Duration = Duration::from_secs(3);
+/// The most that a client adds to that timeout after a slow TLS handshake. With two frozen
+/// nodes, it still reaches a third within the default timeout.
+const MAX_EXTRA_CONNECT_TIME: Duration = Duration::from_secs(2);
 
 /// Chooses the node that a client tries next.
 ///
@@ -121,7 +122,7 @@ impl LeaderFinder {
         CONNECT_TIMEOUT + self.backoff.random_up_to(MAX_EXTRA_CONNECT_TIME)
     }
 
-    /// Records that a node's host accepted a connection, but the TLS handshake timed out.
+    /// Records that a TLS connection wasn't established in time.
     pub(crate) const fn on_slow_handshake(&mut self) {
         self.has_seen_slow_handshake = true;
     }
@@ -385,5 +386,19 @@ mod tests {
         finder.on_redirect(Some((Term(5), endpoint(3))));
         assert!(matches!(finder.next_step(), FinderStep::Backoff(_)));
         assert_eq!(next_port(&mut finder), 1);
+    }
+
+    #[test]
+    fn connect_timeout_varies_from_a_slow_handshake_until_a_success() {
+        let endpoint = Endpoint::parse("127.0.0.1:1").unwrap();
+        let mut finder = LeaderFinder::new(vec![endpoint.clone()], false, 0);
+        assert_eq!(finder.next_connect_timeout(), CONNECT_TIMEOUT);
+        finder.on_slow_handshake();
+        finder.prefer(&endpoint);
+        let timeouts = Vec::from_iter((0..100).map(|_| finder.next_connect_timeout().as_millis()));
+        assert!(timeouts.iter().min().is_some_and(|min| (1000..1500).contains(min)));
+        assert!(timeouts.iter().max().is_some_and(|max| (2500..=3000).contains(max)));
+        finder.on_success(&endpoint);
+        assert_eq!(finder.next_connect_timeout(), CONNECT_TIMEOUT);
     }
 }

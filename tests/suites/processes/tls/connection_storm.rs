@@ -7,12 +7,13 @@ use std::sync::Barrier;
 use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, Instant};
 
-use raft_client::Endpoint;
 use raft_client::rules::dial;
 use raft_client::tls::ExpectedPeer;
+use raft_client::{AsyncClient, ClientAuth, Endpoint};
 use raft_ops::daemon::raise_fd_limit;
 use raft_test_cluster::harness::{assert_contains, binary_path, isolated_command, run};
 use raft_wire::HelloResult;
+use tokio::task::JoinSet;
 
 use super::client::NodeConnection;
 use super::*;
@@ -108,6 +109,80 @@ fn connection_storm_causes_no_election() {
         (Some(leader_and_term.0), leader_and_term.1),
         "unexpected election"
     );
+}
+
+fn start_cluster_for_many_clients() -> Cluster {
+    raise_fd_limit();
+    let mut cluster = Cluster::new(&ClusterSpec::default());
+    cluster.append_config("[Client]\nMaxConnections = 6000");
+    write_tls_mode(&cluster, "require");
+    ctl(&cluster, "tls init");
+    cluster.start_all();
+    let mut client = tls_client(&cluster);
+    wait_for("a write", || client.put("key", "value").ok());
+    cluster
+}
+
+/// Returns clients with default timeouts, each of which has its own connection and retries. They
+/// share a leader probe, because the threads of one for each would starve the nodes.
+fn library_clients(cluster: &Cluster, count: usize) -> Vec<AsyncClient> {
+    let auth = ClientAuth::new().tls(load_credentials(cluster, "client"));
+    let setup = || cluster.client_options(cluster.ids()).with_auth(&auth);
+    (0..count).map(|_| AsyncClient::from_setup(setup())).collect()
+}
+
+/// Writes with all `clients` at once. Fails if fewer than 500 succeed within a wait's timeout.
+async fn write_with_each(clients: &[AsyncClient]) {
+    let write =
+        |client: AsyncClient| async move { while client.put(b"key", b"v").await.is_err() {} };
+    let (started_at, mut writes) = (Instant::now(), JoinSet::new());
+    writes.extend(clients.iter().cloned().map(write));
+    while !writes.is_empty() {
+        let join_some = async {
+            for _ in 0..500 {
+                writes.join_next().await.transpose().expect("a client panicked");
+            }
+        };
+        let result = tokio::time::timeout(WAIT_TIMEOUT, join_some).await;
+        assert!(result.is_ok(), "{} clients can't write", writes.len());
+    }
+    println!("{} clients have written after {:?}", clients.len(), started_at.elapsed());
+}
+
+#[tokio::test]
+#[ignore = "needs idle CPUs and --full"]
+async fn thousands_of_clients_return_after_a_failover() {
+    let mut cluster = start_cluster_for_many_clients();
+    let clients = library_clients(&cluster, 5000);
+    write_with_each(&clients).await;
+    let mut observer = tls_client(&cluster);
+    let leader = wait_for("a leader", || observer.status().ok()?.leader);
+    cluster.node(leader.number()).kill();
+    write_with_each(&clients).await;
+}
+
+/// A node needs many seconds for the handshakes in its queue, but clients first wait only one.
+#[tokio::test]
+#[ignore = "needs idle CPUs and --full"]
+async fn clients_with_default_timeouts_get_into_nodes_with_little_cpu_time() {
+    let mut cluster = start_cluster_for_many_clients();
+    let clients = library_clients(&cluster, 2000);
+    let is_done = Arc::new(AtomicBool::new(false));
+    let slow_down = thread::spawn({
+        let is_done = Arc::clone(&is_done);
+        move || {
+            while !is_done.load(Ordering::Relaxed) {
+                (1..=3).for_each(|id| cluster.node(id).signal(Signal::STOP));
+                thread::sleep(Duration::from_millis(25)); // pauses a process
+                (1..=3).for_each(|id| cluster.node(id).signal(Signal::CONT));
+                thread::sleep(Duration::from_millis(5)); // is the work of a slow machine
+            }
+        }
+    });
+    let result = tokio::spawn(async move { write_with_each(&clients).await }).await;
+    is_done.store(true, Ordering::Relaxed);
+    slow_down.join().expect("the nodes should be running");
+    result.expect("all clients should write");
 }
 
 #[test]
