@@ -18,6 +18,7 @@ use serde_json::Value;
 use crate::archive::Archive;
 use crate::ctl::collections::start_single_node;
 use crate::gate::{Gate, redis_query};
+use crate::membership::members::{node_address, start_joining_node};
 
 pub(super) fn parse_json_lines(lines: &str) -> Vec<Value> {
     lines.lines().map(|line| serde_json::from_str(line).expect("each line is JSON")).collect()
@@ -383,8 +384,9 @@ fn log_displays_filters_and_aggregates_users_and_prefixes() {
 #[test]
 fn administrative_entries_show_their_author_and_outcome() {
     for (extra_settings, author) in [("MaxFeatureLevel = 12", ""), ("", "ann: ")] {
-        let cluster =
-            Cluster::start_and_elect(&ClusterSpec { extra_settings, ..ClusterSpec::SINGLE_NODE });
+        let spec = ClusterSpec { extra_settings, spare_count: 1, ..ClusterSpec::SINGLE_NODE };
+        let mut cluster = Cluster::start_and_elect(&spec);
+        start_joining_node(&mut cluster, 2);
         cluster.ctl("role set root --admin");
         for user in ["ann", "bob"] {
             cluster.ctl(&format!("user add {user} --role root"));
@@ -393,7 +395,8 @@ fn administrative_entries_show_their_author_and_outcome() {
         }
         cluster.ctl("user enable ann --token-file ann");
         cluster.ctl("session open job --token-file bob");
-        for line in ["session close job", "user rm bob"] {
+        let add = format!("members add {} --learner-only", node_address(&cluster, 2));
+        for line in ["session close job", "user rm bob", &add] {
             cluster.ctl(&format!("{line} --token-file ann"));
         }
         assert_ne!(cluster.try_ctl("user rm ann --token-file ann").code, 0);
@@ -414,7 +417,10 @@ fn administrative_entries_show_their_author_and_outcome() {
         assert_eq!(list_entries(&cluster, &format!("{dump} --replay")), replayed);
 
         let by_ann = parse_indexes(&cluster.ctl("log dump 1 --user ann --json"));
-        assert_eq!(by_ann.len(), if author.is_empty() { 1 } else { 5 });
+        assert_eq!(by_ann.len(), if author.is_empty() { 1 } else { 6 });
+        let changes = cluster.ctl("log dump 1 --type configuration");
+        assert_contains(&changes, &[&format!("configuration {author}")]);
+        assert_eq!(changes.contains("ann"), !author.is_empty(), "{changes}");
         assert_contains(&cluster.ctl(&format!("log show 1 {}", by_ann[0])), &["may have failed"]);
     }
 }
