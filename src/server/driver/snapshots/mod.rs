@@ -47,7 +47,7 @@ pub(crate) struct SnapshotManager {
     /// The value of [`Replica::copied_bytes`] when the last snapshot started. That counter
     /// estimates the memory that writes copy because a snapshot shares the copy-on-write state.
     copied_bytes_at_start: u64,
-    /// The size of the data at that time, which is the most that the snapshot can retain.
+    /// The size of the data at that time, which is about the most that the snapshot can retain.
     data_bytes_at_start: u64,
     /// The index of the latest snapshot, if it was discarded because it couldn't be restored.
     unrestorable_at: Option<Index>,
