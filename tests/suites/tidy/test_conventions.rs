@@ -128,7 +128,8 @@ fn ignored_tests_are_selectable_and_have_known_prerequisites() {
                     "{file}: tools/setup/test-needs lacks {prerequisite}"
                 );
             }
-            let name = next_line.strip_prefix("fn ").and_then(|rest| rest.split('(').next());
+            let signature = next_line.trim_start_matches("async ");
+            let name = signature.strip_prefix("fn ").and_then(|rest| rest.split('(').next());
             let name = name.unwrap_or_else(|| panic!("{file}: `fn` must follow {line}"));
             tests.push((name, prerequisites));
         }
