@@ -144,7 +144,11 @@ impl Simulation {
     /// Waits until the last faults have run their course.
     fn end_faults(&mut self) {
         self.network.borrow_mut().conditions = NetworkConditions::BASELINE;
-        self.run_for(self.programs.faults_end_at.saturating_sub(self.now));
+        // A migration chooses the length of its pause itself.
+        let pause_ends = self.hosts.iter().map(|host| host.paused_until);
+        self.run_for(
+            pause_ends.fold(self.programs.faults_end_at, u64::max).saturating_sub(self.now),
+        );
         self.network.borrow_mut().heal();
         (0..self.node_count()).for_each(|host_id| self.start_process(host_id));
     }
