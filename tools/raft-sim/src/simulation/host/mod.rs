@@ -75,6 +75,9 @@ pub(crate) struct SimHost {
     /// Whether the directory was wiped or corrupted, or is a copy, so that peers may reject the
     /// node.
     pub(crate) is_tainted: bool,
+    /// The torn write that the last start had to leave in the file. Only a segment with a successor
+    /// may be shortened, and the disk had no space for one.
+    uncut_tail: Option<raft_storage::TornTail>,
     /// Whether `accidents.rs` installed this node under another node's id. The usual checks skip
     /// it.
     pub(crate) is_intruder: bool,
@@ -170,6 +173,7 @@ impl SimHost {
             files_slow_until: 0,
             disk_busy_until: 0,
             is_tainted: false,
+            uncut_tail: None,
             is_intruder: false,
             is_clone: false,
             directory: DirectoryView::default(),

@@ -126,9 +126,14 @@ impl Simulation {
     }
 
     fn record_recovery(&mut self, host_id: usize, report: &RecoveryReport) {
+        let is_full =
+            report.notes.iter().any(|note| note.starts_with("the log accepts no entries"));
+        let uncut_tail = report.torn_tail.clone().filter(|_| is_full);
+        let old_tail = std::mem::replace(&mut self.hosts[host_id].uncut_tail, uncut_tail);
         if report.torn_tail.is_some() {
             recorder::mark("world", "torn end cut at start");
-            if report.clean_shutdown && !self.hosts[host_id].is_tainted {
+            let is_new = report.torn_tail != old_tail;
+            if is_new && report.clean_shutdown && !self.hosts[host_id].is_tainted {
                 let problem = "it reports a torn write after a clean shutdown".to_owned();
                 self.report_if_failed(host_id, Err(problem));
             }
