@@ -282,16 +282,20 @@ impl FairQueue {
         self.bytes -= bytes;
         self.tags[lane as usize].remove(&(flow.tag, client));
         if let Some(next) = flow.writes.front() {
-            flow.tag = self.virtual_time + debt + next.cost();
+            // The time hardly advances while many flows wait, so a flow continues from its own tag.
+            flow.tag = self.virtual_time.max(flow.tag) + debt + next.cost();
             self.tags[lane as usize].insert((flow.tag, client));
         } else {
             self.flows.remove(&(client, lane));
         }
         // Flows that have left would make the time run ahead, and a new small write would then go
-        // last. So a write of half the next one's cost always passes it.
+        // last. So a write of half the next one's cost always passes it. Flows in a blocked lane
+        // would make the time fall behind, and a new flow would then starve the others.
         let advanced = self.virtual_time + cost.div_ceil(flow_count);
-        let limit = self.first([lane]).map_or(advanced, |(tag, _, next)| tag - next.cost() / 2);
-        self.virtual_time = advanced.min(limit).max(self.virtual_time);
+        let bounded = self.first([lane]).map_or(advanced, |(tag, _, next)| {
+            advanced.clamp(tag - next.cost(), tag - next.cost() / 2)
+        });
+        self.virtual_time = self.virtual_time.max(bounded);
     }
 
     /// Takes the first write of a flow for which `is_unwanted` holds, and all writes behind it.
@@ -328,10 +332,14 @@ mod tests {
     use super::*;
 
     fn push(queue: &mut FairQueue, client: u64, bytes: usize) {
+        push_to(queue, Lane::Direct, client, bytes);
+    }
+
+    fn push_to(queue: &mut FairQueue, lane: Lane, client: u64, bytes: usize) {
         let (client, at) = (ClientId(client), Time::ZERO);
         let waiter = Waiter { client, request_id: 1, received_at: at, deadline: at };
         let command = vec![1; bytes].into();
-        queue.push(Lane::Direct, [WaitingWrite::new(waiter, command, Index(0))]);
+        queue.push(lane, [WaitingWrite::new(waiter, command, Index(0))]);
     }
 
     /// The client and the size of the next write.
@@ -390,17 +398,43 @@ mod tests {
     }
 
     #[test]
+    fn small_pipeline_does_not_hold_back_many_large_writes() {
+        let mut queue = FairQueue::default();
+        (0..100).for_each(|client| push(&mut queue, client, 50_000));
+        (0..5000).for_each(|_| push(&mut queue, 1000, 2000));
+        let passed_count = std::iter::repeat_with(|| pop(&mut queue).0)
+            .take_while(|client| *client != 99)
+            .filter(|client| *client == 1000)
+            .count();
+        assert!(passed_count * 2000 <= 50_000, "{passed_count}");
+    }
+
+    #[test]
+    fn pipeline_owes_nothing_for_the_time_in_which_the_other_lane_was_blocked() {
+        let mut queue = FairQueue::default();
+        push_to(&mut queue, Lane::Executor, 3, 2000);
+        (0..2000).for_each(|_| push(&mut queue, 1, 2000));
+        (0..1000).for_each(|_| assert_eq!(pop(&mut queue).0, 1));
+        (0..1000).for_each(|_| push(&mut queue, 2, 2000));
+        let count = (0..100).filter(|_| pop(&mut queue).0 == 1).count();
+        assert!((49..=51).contains(&count), "{count}");
+    }
+
+    #[test]
     fn clients_get_similar_shares_whatever_their_sizes_and_depths() {
         let mut queue = FairQueue::default();
         let clients = [(100_000, 1), (100_000, 50), (10_000, 1), (2000, 500), (2000, 2)];
         for (client, (bytes, depth)) in clients.into_iter().enumerate() {
             (0..depth).for_each(|_| push(&mut queue, client as u64, bytes));
         }
-        let mut served = [0; 5];
+        let (mut served, mut in_log) = ([0; 5], None);
         for _ in 0..20_000 {
             let (client, bytes) = pop(&mut queue);
             served[client as usize] += bytes;
-            push(&mut queue, client, bytes);
+            // A client sends its next write only once it has the response.
+            if let Some((client, bytes)) = in_log.replace((client, bytes)) {
+                push(&mut queue, client, bytes);
+            }
         }
         let (least, most) = (served.iter().min().unwrap(), served.iter().max().unwrap());
         assert!(*most < 3 * least, "{served:?}");
