@@ -61,10 +61,12 @@ impl Driver {
     ) -> usize {
         let (now, limits) = (self.consensus.now(), *self.consensus.limits());
         let mut run = Run::new(&mut self.consensus, room, now);
+        let completion = self.flow.expected_completion(now);
         reader.consume_writes(|write| {
             let command = Command::new(write.command);
             let waiter = Waiter::new(client, write.id, write.timeout_ms, now, &limits);
             run.has_room_for(command.bytes)
+                && waiter.deadline > completion
                 && self.becomes_entry(&mut rules, command)
                 && self.append(&mut run, &mut rules, waiter, EntryKind::COMMAND, command).is_ok()
         });
@@ -121,9 +123,13 @@ impl Driver {
         // A write that would only be rejected needn't wait, unless the reason is about to pass.
         let may_pass = self.execution.blocks_proposals() || self.is_changing_permissions();
         let result = match verdict {
-            Ok(verdict) if is_retry || run.has_room_for(&bytes) => {
+            Ok(verdict) if is_retry => {
                 self.start_write(&mut run, &mut rules, waiter, &bytes, verdict)
             }
+            Ok(verdict) if run.has_room_for(&bytes) => self
+                .flow
+                .check_deadline(lane, &waiter)
+                .and_then(|()| self.start_write(&mut run, &mut rules, waiter, &bytes, verdict)),
             Err(error) if !may_pass || run.has_room_for(&bytes) => Err(error),
             _ => {
                 let applied = self.replica.applied_index();

@@ -340,6 +340,21 @@ fn renewal_with_a_short_timeout_may_wait_its_turn() {
 }
 
 #[test]
+fn write_that_would_time_out_in_the_log_is_rejected_although_the_window_has_room() {
+    let (mut cluster, leader) = start_cluster();
+    stall_followers(&mut cluster, leader);
+    cluster.send_as(OTHER, leader, 0, put("k", 1));
+    cluster.run_ms(120);
+    let index = last_index(&mut cluster, leader);
+    let hasty = cluster.send(leader, 100, put("k", 1));
+    assert_eq!(cluster.wait_for_outcome(hasty), "busy");
+    let patient = cluster.send_as(OTHER, leader, 1000, put("k", 1));
+    assert_eq!(last_index(&mut cluster, leader), index + 1);
+    cluster.stalled_log_threads.clear();
+    assert_eq!(cluster.wait_for_outcome(patient), "done");
+}
+
+#[test]
 fn client_is_served_again_after_a_long_stall() {
     let (mut cluster, leader) = start_cluster();
     stall_followers(&mut cluster, leader);

@@ -276,6 +276,26 @@ impl FlowControl {
         Ok(())
     }
 
+    /// When a write that enters the log now will probably be applied.
+    #[inline]
+    pub(crate) fn expected_completion(&self, now: Time) -> Time {
+        now + self.window.expected_latency(now)
+    }
+
+    /// Sheds a new write that would time out in the log.
+    pub(crate) fn check_deadline(
+        &mut self,
+        lane: Lane,
+        waiter: &Waiter,
+    ) -> Result<(), RequestError> {
+        let now = waiter.received_at;
+        if waiter.deadline > self.expected_completion(now) {
+            Ok(())
+        } else {
+            Err(self.shed(now, lane, waiter))
+        }
+    }
+
     /// Records that a write is shed, and returns its rejection.
     fn shed(&mut self, now: Time, lane: Lane, waiter: &Waiter) -> RequestError {
         let mut error = RequestError::Overloaded;
