@@ -101,7 +101,7 @@ impl FlowControl {
     }
 
     pub(crate) fn deadline(&self, now: Time) -> Option<Time> {
-        earliest([self.expiry_deadline(now), self.retries.deadline()])
+        earliest([self.expiry_deadline(now), self.retries.deadline(), self.window.rest_end])
     }
 
     /// Forgets the entries of the term in which this node was the leader.

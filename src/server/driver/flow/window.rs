@@ -25,6 +25,10 @@ const PROBE_DIVISOR: u64 = 32;
 /// of rejections leaves little of the link to the entries.
 const NARROW_DIVISOR: u64 = 4;
 
+/// A narrow window would still keep a slow state machine busy, and a transfer's target, which is no
+/// faster, would never catch up. So it also *rests*, for this multiple of the time spent applying.
+const REST_PER_APPLY_TIME: u32 = 3;
+
 /// The size of a rejection, and the time in which its effect on the window halves.
 const REJECTION_BYTES: u64 = 48;
 const REJECTION_HALF_LIFE: Duration = Duration::from_millis(250);
@@ -111,6 +115,8 @@ pub(super) struct Window {
     progress: LogProgress,
     is_probing: bool,
     pub(super) is_transferring: bool,
+    /// When the current rest ends.
+    pub(super) rest_end: Option<Time>,
     /// The size of the recent rejections, and when that was last halved.
     rejections: (u64, Time),
     next_probe_at: Time,
@@ -132,6 +138,7 @@ impl Window {
             progress: LogProgress::default(),
             is_probing: false,
             is_transferring: false,
+            rest_end: None,
             rejections: (0, Time::ZERO),
             next_probe_at: Time::ZERO,
             is_stalled: false,
@@ -145,7 +152,7 @@ impl Window {
         self.groups.clear();
         self.latest_latency = Duration::ZERO;
         (self.in_flight, self.in_headroom) = Default::default();
-        (self.is_probing, self.is_stalled) = (false, false);
+        (self.is_probing, self.is_stalled, self.rest_end) = (false, false, None);
     }
 
     /// Skips the pending probe, which would only delay the next burst.
@@ -177,6 +184,7 @@ impl Window {
     pub(super) fn capacity(&self, quota: Quota) -> Load {
         match quota {
             _ if self.is_stalled => Load::default(),
+            Quota::Window if self.rest_end.is_some() => Load::default(),
             _ if self.is_probing => self.limit().part(PROBE_DIVISOR),
             Quota::Window if self.is_transferring || self.is_flooded() => {
                 self.limit().part(NARROW_DIVISOR)
@@ -274,6 +282,7 @@ impl Window {
             self.rejections = (self.rejections.0 / 2, now);
         }
         let sample = self.take_applied_groups(now);
+        self.rest_end = self.rest_end.filter(|end| self.is_transferring && now < *end);
         let is_probe_due = now >= self.next_probe_at && self.fixed_limit.is_none();
         self.is_probing |= is_probe_due && has_waiting_writes && sample.is_some();
         let age = self.groups.front().map(|oldest| now.since(oldest.stages.appended_at));
@@ -292,6 +301,7 @@ impl Window {
 
     fn take_applied_groups(&mut self, now: Time) -> Option<LatencySample> {
         let (final_backlog, applied) = (self.in_flight, self.progress.applied);
+        let previous_applied_at = self.last_applied_at;
         let (mut newest, mut largest, mut received_at) = (None, Load::default(), now);
         while let Some(&group) = self.groups.front().filter(|group| group.last_index <= applied) {
             self.groups.pop_front();
@@ -301,14 +311,17 @@ impl Window {
             if group.ends_probe && std::mem::take(&mut self.is_probing) {
                 self.finish_probe(now, &group);
             }
+            if self.is_transferring && group.size != group.size_in_headroom {
+                self.extend_rest(now, &group);
+            }
             received_at = received_at.min(group.received_at);
             largest = std::cmp::max_by_key(group.size, largest, |size| size.bytes);
-            newest = Some(group);
+            (newest, self.last_applied_at) = (Some(group), now);
         }
         let WriteGroup { backlog, backlog_start: (applied_before, since), stages, .. } = newest?;
         let latency = now.since(stages.appended_at);
         let progress = (self.applied_total.saturating_sub(applied_before), now.since(since));
-        let pause = now.since(std::mem::replace(&mut self.last_applied_at, now)).min(latency);
+        let pause = now.since(previous_applied_at).min(latency);
         let write_bytes = largest.bytes / largest.entries;
         self.sizer.on_delivery(&Delivery {
             latency,
@@ -327,6 +340,12 @@ impl Window {
             base_latency: self.sizer.base_latency(),
             is_lone_small_write: all.entries == 1 && all.bytes <= SMALL_WRITE_BYTES,
         })
+    }
+
+    fn extend_rest(&mut self, now: Time, group: &WriteGroup) {
+        let apply_start = group.stages.committed_at.unwrap_or(now).max(self.last_applied_at);
+        let rest_start = self.rest_end.map_or(now, |end| end.max(now));
+        self.rest_end = Some(rest_start + REST_PER_APPLY_TIME * now.since(apply_start));
     }
 
     fn finish_probe(&mut self, now: Time, group: &WriteGroup) {
@@ -437,6 +456,36 @@ mod tests {
         assert!(is_narrow(&link.window));
         link.run_ms(1000);
         assert!(!link.window.is_flooded());
+    }
+
+    /// How many milliseconds of ten seconds a saturated state machine works, at 10 ms for each entry.
+    fn apply_time_ms(is_transferring: bool) -> u64 {
+        let mut window = Window::new(true);
+        window.is_transferring = is_transferring;
+        let (mut last, mut worked_ms) = (Index::ZERO, 0);
+        for now in (1..=10_000).map(|millis| Time::ZERO + Duration::from_millis(millis)) {
+            worked_ms += u64::from(worked_ms < 10 * last.0);
+            let applied = Index(worked_ms / 10);
+            window.on_progress(now, LogProgress { durable: last, committed: last, applied }, true);
+            while Load::default().is_below(window.room(Quota::Window)) {
+                last = last.next();
+                window.on_appended(
+                    now,
+                    last,
+                    Load { bytes: 100, entries: 1 },
+                    Load::default(),
+                    now,
+                );
+            }
+        }
+        worked_ms
+    }
+
+    #[test]
+    fn slow_state_machine_rests_during_a_transfer() {
+        let [usual, during_transfer] = [false, true].map(apply_time_ms);
+        assert!(usual > 9500, "{usual} ms");
+        assert!((2000..3000).contains(&during_transfer), "{during_transfer} ms");
     }
 
     #[test]
