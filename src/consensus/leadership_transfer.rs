@@ -5,7 +5,7 @@
 //!
 //! Every transfer has two phases:
 //!
-//! 1. *Catch-up*: the leader serves as usual until the target doesn't decline and has nearly the
+//! 1. *Catch-up*: the leader keeps serving until the target doesn't decline and has nearly the
 //!    entire log. Under load every follower lacks some entries, so "nearly" is measured in time, by
 //!    rounds as for a new voter (section 4.2.1).
 //! 2. *Handover*: the leader rejects proposals, and sends TimeoutNow once the target has the rest.

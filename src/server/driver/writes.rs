@@ -61,12 +61,12 @@ impl Driver {
     ) -> usize {
         let (now, limits) = (self.consensus.now(), *self.consensus.limits());
         let mut run = Run::new(&mut self.consensus, room, now);
-        let completion = self.flow.expected_completion(now);
+        let safe_deadline = self.flow.safe_deadline(now);
         reader.consume_writes(|write| {
             let command = Command::new(write.command);
             let waiter = Waiter::new(client, write.id, write.timeout_ms, now, &limits);
             run.has_room_for(command.bytes)
-                && waiter.deadline > completion
+                && waiter.deadline > safe_deadline
                 && self.becomes_entry(&mut rules, command)
                 && self.append(&mut run, &mut rules, waiter, EntryKind::COMMAND, command).is_ok()
         });

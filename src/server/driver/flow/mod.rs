@@ -276,10 +276,10 @@ impl FlowControl {
         Ok(())
     }
 
-    /// When a write that enters the log now will probably be applied.
+    /// A write with a later deadline passes `check_deadline`, even behind others of its run.
     #[inline]
-    pub(crate) fn expected_completion(&self, now: Time) -> Time {
-        now + self.window.expected_latency(now)
+    pub(crate) fn safe_deadline(&self, now: Time) -> Time {
+        now + self.window.expected_latency(now).max(self.window.latest_latency)
     }
 
     /// Sheds a new write that would time out in the log.
@@ -289,7 +289,7 @@ impl FlowControl {
         waiter: &Waiter,
     ) -> Result<(), RequestError> {
         let now = waiter.received_at;
-        if waiter.deadline > self.expected_completion(now) {
+        if waiter.deadline > now + self.window.expected_latency(now) {
             Ok(())
         } else {
             Err(self.shed(now, lane, waiter))

@@ -39,6 +39,10 @@ const WRITE_OVERHEAD_BYTES: usize = 256;
 /// machine, so it passes even the shortest commands.
 const COMMAND_COST: u64 = 256;
 
+/// How far a flow may run ahead of the virtual time, which flows in a blocked lane hold back. A new
+/// flow has the log to itself for this cost.
+const MAX_LEAD: u64 = 1 << 20;
+
 /// Where a write goes when it leaves the queue. A busy executor doesn't hold up direct writes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Lane {
@@ -283,19 +287,17 @@ impl FairQueue {
         self.tags[lane as usize].remove(&(flow.tag, client));
         if let Some(next) = flow.writes.front() {
             // The time hardly advances while many flows wait, so a flow continues from its own tag.
-            flow.tag = self.virtual_time.max(flow.tag) + debt + next.cost();
+            let start = flow.tag.clamp(self.virtual_time, self.virtual_time + MAX_LEAD);
+            flow.tag = start + debt + next.cost();
             self.tags[lane as usize].insert((flow.tag, client));
         } else {
             self.flows.remove(&(client, lane));
         }
         // Flows that have left would make the time run ahead, and a new small write would then go
-        // last. So a write of half the next one's cost always passes it. Flows in a blocked lane
-        // would make the time fall behind, and a new flow would then starve the others.
+        // last. So a write of half the next one's cost always passes it.
         let advanced = self.virtual_time + cost.div_ceil(flow_count);
-        let bounded = self.first([lane]).map_or(advanced, |(tag, _, next)| {
-            advanced.clamp(tag - next.cost(), tag - next.cost() / 2)
-        });
-        self.virtual_time = self.virtual_time.max(bounded);
+        let limit = self.first([lane]).map_or(advanced, |(tag, _, next)| tag - next.cost() / 2);
+        self.virtual_time = advanced.min(limit).max(self.virtual_time);
     }
 
     /// Takes the first write of a flow for which `is_unwanted` holds, and all writes behind it.
@@ -410,14 +412,14 @@ mod tests {
     }
 
     #[test]
-    fn pipeline_owes_nothing_for_the_time_in_which_the_other_lane_was_blocked() {
+    fn pipeline_owes_little_for_the_time_in_which_the_other_lane_was_blocked() {
         let mut queue = FairQueue::default();
         push_to(&mut queue, Lane::Executor, 3, 2000);
-        (0..2000).for_each(|_| push(&mut queue, 1, 2000));
-        (0..1000).for_each(|_| assert_eq!(pop(&mut queue).0, 1));
-        (0..1000).for_each(|_| push(&mut queue, 2, 2000));
-        let count = (0..100).filter(|_| pop(&mut queue).0 == 1).count();
-        assert!((49..=51).contains(&count), "{count}");
+        (0..10_000).for_each(|_| push(&mut queue, 1, 2000));
+        (0..9000).for_each(|_| assert_eq!(pop(&mut queue).0, 1));
+        (0..9000).for_each(|_| push(&mut queue, 2, 2000));
+        let count = (0..1500).filter(|_| pop(&mut queue).0 == 1).count();
+        assert!(count >= 500, "{count}");
     }
 
     #[test]

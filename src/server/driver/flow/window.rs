@@ -29,6 +29,9 @@ const NARROW_DIVISOR: u64 = 4;
 /// faster, would never catch up. So it also *rests*, for this multiple of the time spent applying.
 const REST_PER_APPLY_TIME: u32 = 3;
 
+/// A rest holds up small writes too, which should take less than a second.
+const MAX_REST: Duration = Duration::from_millis(400);
+
 /// The size of a rejection, and the time in which its effect on the window halves.
 const REJECTION_BYTES: u64 = 48;
 const REJECTION_HALF_LIFE: Duration = Duration::from_millis(250);
@@ -121,7 +124,7 @@ pub(super) struct Window {
     rejections: (u64, Time),
     next_probe_at: Time,
     is_stalled: bool,
-    latest_latency: Duration,
+    pub(super) latest_latency: Duration,
     last_applied_at: Time,
 }
 
@@ -183,8 +186,7 @@ impl Window {
 
     pub(super) fn capacity(&self, quota: Quota) -> Load {
         match quota {
-            _ if self.is_stalled => Load::default(),
-            Quota::Window if self.rest_end.is_some() => Load::default(),
+            _ if self.is_stalled || self.rest_end.is_some() => Load::default(),
             _ if self.is_probing => self.limit().part(PROBE_DIVISOR),
             Quota::Window if self.is_transferring || self.is_flooded() => {
                 self.limit().part(NARROW_DIVISOR)
@@ -234,6 +236,10 @@ impl Window {
         size_in_headroom: Load,
         received_at: Time,
     ) {
+        // After a pause, the last write says nothing about the next.
+        if self.groups.is_empty() && now.since(self.last_applied_at) > QUEUEING_DELAY {
+            self.latest_latency = Duration::ZERO;
+        }
         let ends_probe = self.is_probing && Load::default().is_below(self.room(Quota::Window));
         self.in_flight = self.in_flight.saturating_add(size);
         self.in_headroom = self.in_headroom.saturating_add(size_in_headroom);
@@ -311,7 +317,7 @@ impl Window {
             if group.ends_probe && std::mem::take(&mut self.is_probing) {
                 self.finish_probe(now, &group);
             }
-            if self.is_transferring && group.size != group.size_in_headroom {
+            if self.is_transferring {
                 self.extend_rest(now, &group);
             }
             received_at = received_at.min(group.received_at);
@@ -345,7 +351,8 @@ impl Window {
     fn extend_rest(&mut self, now: Time, group: &WriteGroup) {
         let apply_start = group.stages.committed_at.unwrap_or(now).max(self.last_applied_at);
         let rest_start = self.rest_end.map_or(now, |end| end.max(now));
-        self.rest_end = Some(rest_start + REST_PER_APPLY_TIME * now.since(apply_start));
+        let rest_end = rest_start + REST_PER_APPLY_TIME * now.since(apply_start);
+        self.rest_end = Some(rest_end.min(now + MAX_REST));
     }
 
     fn finish_probe(&mut self, now: Time, group: &WriteGroup) {
@@ -458,34 +465,51 @@ mod tests {
         assert!(!link.window.is_flooded());
     }
 
-    /// How many milliseconds of ten seconds a saturated state machine works, at 10 ms for each entry.
-    fn apply_time_ms(is_transferring: bool) -> u64 {
+    /// Saturates a state machine for 10 s. Returns for how long it works, and its longest pause.
+    fn run_machine_ms(entry_ms: u64, quota: Quota, is_transferring: bool) -> (u64, u64) {
         let mut window = Window::new(true);
         window.is_transferring = is_transferring;
-        let (mut last, mut worked_ms) = (Index::ZERO, 0);
+        let size = Load { bytes: 100, entries: 1 };
+        let in_headroom = if quota == Quota::Headroom { size } else { Load::default() };
+        let (mut last, mut worked_ms, mut pause_ms, mut max_pause_ms) = (Index::ZERO, 0, 0, 0);
         for now in (1..=10_000).map(|millis| Time::ZERO + Duration::from_millis(millis)) {
-            worked_ms += u64::from(worked_ms < 10 * last.0);
-            let applied = Index(worked_ms / 10);
+            let has_work = worked_ms < entry_ms * last.0;
+            worked_ms += u64::from(has_work);
+            pause_ms = if has_work { 0 } else { pause_ms + 1 };
+            max_pause_ms = max_pause_ms.max(pause_ms);
+            let applied = Index(worked_ms / entry_ms);
             window.on_progress(now, LogProgress { durable: last, committed: last, applied }, true);
-            while Load::default().is_below(window.room(Quota::Window)) {
+            while Load::default().is_below(window.room(quota)) {
                 last = last.next();
-                window.on_appended(
-                    now,
-                    last,
-                    Load { bytes: 100, entries: 1 },
-                    Load::default(),
-                    now,
-                );
+                window.on_appended(now, last, size, in_headroom, now);
             }
         }
-        worked_ms
+        (worked_ms, max_pause_ms)
     }
 
     #[test]
-    fn slow_state_machine_rests_during_a_transfer() {
-        let [usual, during_transfer] = [false, true].map(apply_time_ms);
-        assert!(usual > 9500, "{usual} ms");
-        assert!((2000..3000).contains(&during_transfer), "{during_transfer} ms");
+    fn slow_state_machine_rests_briefly_during_a_transfer() {
+        for quota in [Quota::Window, Quota::Headroom] {
+            assert!(run_machine_ms(10, quota, false).0 > 9500, "{quota:?}");
+            let (worked_ms, _) = run_machine_ms(10, quota, true);
+            assert!((2000..3000).contains(&worked_ms), "{quota:?}: {worked_ms} ms");
+            assert_eq!(run_machine_ms(200, quota, true).1, 400, "{quota:?}");
+        }
+    }
+
+    #[test]
+    fn slow_write_is_forgotten_after_a_pause() {
+        let (mut window, size) = (Window::new(false), Load { bytes: 100, entries: 1 });
+        let at = |millis| Time::ZERO + Duration::from_millis(millis);
+        window.on_appended(at(0), Index(1), size, Load::default(), at(0));
+        let applied = Index(1);
+        window.on_progress(
+            at(300),
+            LogProgress { durable: applied, committed: applied, applied },
+            false,
+        );
+        window.on_appended(at(1000), Index(2), size, Load::default(), at(1000));
+        assert_eq!(window.expected_latency(at(1000)), Duration::ZERO);
     }
 
     #[test]
