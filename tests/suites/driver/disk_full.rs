@@ -48,6 +48,24 @@ fn leader_with_full_disk_rejects_writes_and_transfers_leadership() {
 }
 
 #[test]
+fn slow_commit_does_not_delay_the_transfer_from_a_full_disk() {
+    let [usual, after_slow_commit] = [0, 140].map(|stall_ms| {
+        let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
+        cluster.stalled_log_threads.extend(cluster.peers(leader));
+        let slow_put = cluster.send_put(leader, "k", "v");
+        cluster.run_ms(stall_ms);
+        cluster.stalled_log_threads.clear();
+        assert_eq!(cluster.wait_for_outcome(slow_put), "done");
+        cluster.no_space_for_log.insert(leader);
+        let start = cluster.now;
+        cluster.send_put(leader, "k", "w");
+        cluster.run_until("another leader", |it| it.leader().is_some_and(|new| new != leader));
+        cluster.now.since(start)
+    });
+    assert!(after_slow_commit <= usual, "{after_slow_commit:?}, instead of {usual:?}");
+}
+
+#[test]
 fn nodes_with_full_disks_vote_and_follow_and_recover_when_there_is_space() {
     let (mut cluster, old_leader) = Cluster::start_and_settle(ClusterSpec::default());
     let full_node = if old_leader == 1 { 2 } else { 1 };
