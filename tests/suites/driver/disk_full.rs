@@ -47,22 +47,36 @@ fn leader_with_full_disk_rejects_writes_and_transfers_leadership() {
     cluster.converge();
 }
 
+/// How long a leader keeps leading after `break_disk`, if its last commit took `commit_ms`.
+fn time_to_hand_over(commit_ms: u32, break_disk: fn(&mut Cluster, u16) -> bool) -> Duration {
+    let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
+    cluster.stalled_log_threads.extend(cluster.peers(leader));
+    let slow_put = cluster.send_put(leader, "k", "v");
+    cluster.run_ms(commit_ms);
+    cluster.stalled_log_threads.clear();
+    assert_eq!(cluster.wait_for_outcome(slow_put), "done");
+    break_disk(&mut cluster, leader);
+    let start = cluster.now;
+    cluster.send_put(leader, "k", "w");
+    cluster.run_until("another leader", |it| it.leader().is_some_and(|new| new != leader));
+    cluster.now.since(start)
+}
+
 #[test]
 fn slow_commit_does_not_delay_the_transfer_from_a_full_disk() {
-    let [usual, after_slow_commit] = [0, 140].map(|stall_ms| {
-        let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
-        cluster.stalled_log_threads.extend(cluster.peers(leader));
-        let slow_put = cluster.send_put(leader, "k", "v");
-        cluster.run_ms(stall_ms);
-        cluster.stalled_log_threads.clear();
-        assert_eq!(cluster.wait_for_outcome(slow_put), "done");
-        cluster.no_space_for_log.insert(leader);
-        let start = cluster.now;
-        cluster.send_put(leader, "k", "w");
-        cluster.run_until("another leader", |it| it.leader().is_some_and(|new| new != leader));
-        cluster.now.since(start)
+    let [usual, after_slow_commit] = [0, 140].map(|commit_ms| {
+        time_to_hand_over(commit_ms, |cluster, leader| cluster.no_space_for_log.insert(leader))
     });
     assert!(after_slow_commit <= usual, "{after_slow_commit:?}, instead of {usual:?}");
+}
+
+#[test]
+fn slow_commit_delays_the_transfer_from_a_hung_disk_by_at_most_two_election_timeouts() {
+    let [usual, after_slow_commit] = [0, 600].map(|commit_ms| {
+        time_to_hand_over(commit_ms, |cluster, leader| cluster.stalled_log_threads.insert(leader))
+    });
+    let limit = usual + Duration::from_millis(2 * 100);
+    assert!(after_slow_commit <= limit, "{after_slow_commit:?}, instead of {usual:?}");
 }
 
 #[test]

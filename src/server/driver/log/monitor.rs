@@ -129,9 +129,10 @@ impl Log {
             return;
         }
         self.monitor.next_check_at = Some(consensus.now() + self.monitor.check_interval);
-        // Under overload all disks take long, and another leader would do no better. That doesn't
-        // excuse a full disk.
-        let allowance = if self.monitor.has_reported_full { Duration::ZERO } else { usual_latency };
+        // Under overload all disks take long, and another leader would do no better. That excuses
+        // neither a full disk, nor one that has hung soon after a slow commit.
+        let excused_timeouts = if self.monitor.has_reported_full { 0 } else { 2 };
+        let allowance = usual_latency.min(excused_timeouts * consensus.election_timeout());
         consensus.handle(Input::DiskWaiting(elapsed.saturating_sub(allowance)));
         // Unlike `stalled_for`, this excludes the wait for free space, so a full disk doesn't halt
         // the node.
