@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use raft_consensus::Input;
 use raft_model::{Configuration, Index};
-use raft_state::machine::users::ADMIN_NAMES_FEATURE_LEVEL;
 use raft_wire::{AdminRequest, Consistency, ReplyBody, Request, RequestBody, start_read_reply};
 
 use super::Driver;
@@ -139,9 +138,8 @@ impl Driver {
         access.track_membership_change(consensus, clients, replica, token, client, &new_members);
         let state = replica.common_state();
         let requester = clients.requester(client, state.permissions());
-        let author =
-            requester.user().filter(|_| state.feature_level() >= ADMIN_NAMES_FEATURE_LEVEL);
-        let (members, author) = (new_members, author.map(str::to_owned));
+        let author = requester.admin_name(state.feature_level()).map(str::to_owned);
+        let members = new_members;
         consensus.handle(Input::ChangeMembership { token, expected_index, members, author });
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use raft_model::EntryKind;
 use raft_state::machine::command::Envelope;
 use raft_state::machine::key::are_equal;
-use raft_state::machine::users::{ADMIN_NAMES_FEATURE_LEVEL, PermissionChange, UserCommand};
+use raft_state::machine::users::{PermissionChange, UserCommand};
 
 use super::rules::authorize_command;
 use super::to_request_error;
@@ -80,7 +80,7 @@ impl RunAuthor {
         command: &[u8],
         feature_level: u32,
     ) -> Option<(EntryKind, &[u8])> {
-        let user = self.requester.user().filter(|_| feature_level >= ADMIN_NAMES_FEATURE_LEVEL)?;
+        let user = self.requester.admin_name(feature_level)?;
         let is_close = || matches!(Envelope::decode(command), Ok(Envelope::Close(_)));
         let (kind, payload) = if kind == EntryKind::PERMISSIONS {
             (kind, PermissionChange::encode_entry(command, user))
