@@ -435,6 +435,7 @@ fn build_report(
         bytes_read: log.bytes_read,
         snapshot: selection.loaded.as_ref().map(|loaded| loaded.id),
         torn_tail: log.torn_tail.clone(),
+        is_log_full: false,
         notes,
     }
 }
@@ -502,6 +503,7 @@ fn start_or_reopen_segment<D: Disk>(
     match start_segment(shared, last_segment, reset_base, boot) {
         // Voting needs no disk space, so the node starts without a new segment.
         Err(error) if error.class() == ErrorClass::NoSpace && reset_base.is_none() => {
+            report.is_log_full = true;
             report.notes.push(format!("the log accepts no entries until space is freed: {error}"));
             OpenSegment::reopen_as_full(shared, last_segment)
         }

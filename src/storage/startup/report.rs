@@ -16,6 +16,8 @@ pub struct RecoveryReport {
     pub snapshot: Option<SnapshotId>,
     /// The torn write that was discarded from the end of the log, if any.
     pub torn_tail: Option<TornTail>,
+    /// Whether the disk had no space for a new segment. A torn write then stays in the file.
+    pub is_log_full: bool,
     /// Everything else that was found or repaired, one sentence each.
     pub notes: Vec<String>,
 }

@@ -126,9 +126,7 @@ impl Simulation {
     }
 
     fn record_recovery(&mut self, host_id: usize, report: &RecoveryReport) {
-        let is_full =
-            report.notes.iter().any(|note| note.starts_with("the log accepts no entries"));
-        let uncut_tail = report.torn_tail.clone().filter(|_| is_full);
+        let uncut_tail = report.torn_tail.clone().filter(|_| report.is_log_full);
         let old_tail = std::mem::replace(&mut self.hosts[host_id].uncut_tail, uncut_tail);
         if report.torn_tail.is_some() {
             recorder::mark("world", "torn end cut at start");
