@@ -159,7 +159,7 @@ impl WatchFeed {
             ReplyReader::until_blocked().read(connection)?;
             Ok(connection.is_accepted().then_some(()))
         });
-        accepted.await?.ok_or_else(ConnectError::timed_out)?;
+        accepted.await?.ok_or_else(|| connection.time_out_opening(&mut self.link.finder))?;
         Ok(connection)
     }
 

@@ -314,13 +314,6 @@ impl ClientAuth {
             .encode())
     }
 
-    pub(super) const fn has_tls(&self) -> bool {
-        #[cfg(feature = "tls")]
-        return self.credentials.is_some();
-        #[cfg(not(feature = "tls"))]
-        false
-    }
-
     /// Starts a TLS session with a node of `cluster`. Returns `None` if TLS isn't configured.
     #[cfg(feature = "tls")]
     pub(super) fn new_tls_session(

@@ -291,7 +291,7 @@ impl Watch {
     }
 
     fn open_connection(
-        &self,
+        &mut self,
         route: &Route,
         deadline: Instant,
     ) -> Result<Connection<DeadlineSocket>, ConnectError> {
@@ -305,9 +305,7 @@ impl Watch {
             connection.next_reply()?;
             Ok(connection.is_accepted().then_some(()))
         })?;
-        if accepted.is_none() {
-            return Err(ConnectError::timed_out());
-        }
+        accepted.ok_or_else(|| connection.time_out_opening(&mut self.link.finder))?;
         Ok(connection)
     }
 

@@ -18,7 +18,7 @@ use raft_wire::{
 };
 
 use self::channel::{Channel, ChannelEvent, HandshakeOptions};
-use super::{AttemptResult, ClientAuth, ClientAuthError};
+use super::{AttemptResult, ClientAuth, ClientAuthError, LeaderFinder};
 #[cfg(feature = "tls")]
 use crate::tls;
 
@@ -231,6 +231,14 @@ impl<S: Read + Write> Connection<S> {
         !self.stream.is_plain() && !self.channel.is_handshake_done()
     }
 
+    /// Gives up on a node that has accepted the socket, but hasn't responded in time.
+    pub(super) fn time_out_opening(&self, finder: &mut LeaderFinder) -> ConnectError {
+        if self.is_handshaking() {
+            finder.on_slow_handshake();
+        }
+        ConnectError::timed_out()
+    }
+
     /// The verified certificate of the node, once the handshake is complete. `None` without TLS.
     #[cfg(feature = "tls")]
     pub const fn node_certificate(&self) -> Option<&tls::Certificate> {
@@ -394,10 +402,6 @@ impl ConnectionLostError {
 impl ConnectError {
     pub(super) fn timed_out() -> ConnectError {
         ConnectError::Unreachable(io::ErrorKind::TimedOut.into())
-    }
-
-    pub(super) fn is_timeout(&self) -> bool {
-        matches!(self, ConnectError::Unreachable(error) if error.kind() == io::ErrorKind::TimedOut)
     }
 }
 

@@ -63,9 +63,6 @@ impl<S: Read + Write> WatchConnection<S> {
                 self.call.on_connected(&mut self.finder, now, cluster)
             }
             Err(error) => {
-                if error.is_timeout() && self.handshake.auth().has_tls() {
-                    self.finder.on_slow_handshake();
-                }
                 // The next attempt at this node uses its other route.
                 self.handshake.routes().on_failure(endpoint, route);
                 self.handle(now, CallEvent::Unopened(error))

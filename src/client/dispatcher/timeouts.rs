@@ -24,10 +24,11 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     pub fn handle_timeout(&mut self, now: Time) {
         match self.state {
             DispatchState::Connecting { until } if until <= now => {
-                if self.connection.as_ref().is_some_and(|connection| connection.is_handshaking()) {
-                    self.finder.on_slow_handshake();
-                }
-                self.on_connect_failed(&ConnectError::timed_out())
+                let error = match &self.connection {
+                    Some(connection) => connection.time_out_opening(&mut self.finder),
+                    None => ConnectError::timed_out(),
+                };
+                self.on_connect_failed(&error)
             }
             DispatchState::Backoff { until } if until <= now => {
                 self.state = DispatchState::Searching

@@ -6,19 +6,24 @@ use std::net::IpAddr;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::time::SystemTime;
 
-use raft_model::{NodeId, StartNumber};
+use raft_model::{NodeId, StartNumber, Time};
 use raft_ops::config::{TlsConfig, TlsMode};
+use raft_state::kv::KeyRange;
 use raft_wire::{Authentication, HelloRejection};
 use tempfile::TempDir;
 
 use super::certificates::{CertifiedKeyPem, DAY, TestCa};
 use super::fake::FakeNode;
-use super::support::{FakeNodeExt, LONG_TIMEOUT, PUT_RESPONSE, rejection_reason, reply_to_write};
+use super::support::{
+    FakeNodeExt, LONG_TIMEOUT, PUT_RESPONSE, endpoint, rejection_reason, reply_to_write,
+};
+use crate::connection::watch::WatchConnection;
+use crate::routing::leader_finder::CONNECT_TIMEOUT;
 use crate::rules::{Connection, HandshakeOptions};
 use crate::tls::{Credentials, TlsFiles, TlsStream};
 use crate::{
-    Client, ClientAuth, ClientAuthFiles, ClientError, Lock, Options, Pipeline, RejectionReason,
-    Watch, survey_with,
+    Client, ClientAuth, ClientAuthFiles, ClientError, ConnectError, Lock, Options, Pipeline,
+    RejectionReason, Watch, WatchCall, survey_with,
 };
 
 /// Writes a CA certificate and, optionally, a leaf certificate to a temporary directory.
@@ -127,6 +132,26 @@ fn plaintext_node_is_distinguished_from_unreachable_node() {
     assert!(text.contains("doesn't respond with TLS"), "{text}");
     assert_eq!(rejection_reason(error), RejectionReason::CannotConnect);
     assert_eq!(plaintext_node.request_count(), 0);
+}
+
+/// A longer timeout would only keep a watch at the next silent host for longer.
+#[test]
+fn watch_waits_longer_after_a_slow_handshake_but_not_after_a_silent_host() {
+    let auth = ClientAuth::new().tls(load_credentials(&TestCa::new("CA"), None));
+    let node = endpoint(1);
+    let setup = Options::new(vec![node.clone()]).with_auth(&auth);
+    let call = WatchCall::new(setup.options.clone(), KeyRange::all(), None);
+    let mut link = WatchConnection::<io::Empty>::new(&setup, call, 1);
+    link.begin(Time::ZERO);
+    let route = link.start_connecting(&node);
+    link.finish_connecting(Time::ZERO, &node, &route, Err(ConnectError::timed_out()));
+    assert_eq!(link.finder.next_connect_timeout(), CONNECT_TIMEOUT);
+
+    let address = IpAddr::from([192, 0, 2, 1]);
+    let connection =
+        Connection::with_recipient(&link.handshake, route.recipient, io::empty(), address).unwrap();
+    connection.time_out_opening(&mut link.finder);
+    assert!(link.finder.next_connect_timeout() > CONNECT_TIMEOUT);
 }
 
 #[test]
