@@ -133,12 +133,15 @@ impl Sizer {
             pause,
             progress: (applied, span),
         } = *delivery;
+        // If nothing was applied before this write, most of its backlog may have been sent already.
+        let is_applied_at_once = pause == latency;
         // The window at most doubles, because a short burst may pass a link faster than a long one.
         let mut rate = backlog.scale(latency.max(self.target / 2), SECOND);
         // Acknowledgements come in bursts, which make either estimate too high at times. This one
         // lags, so it would slow the growth of a window that is still too small. But the first
         // one is also too high by the part of the backlog's oldest write that was already done.
-        if self.has_late_writes() || write_bytes > backlog.bytes / FEW_WRITES {
+        if self.has_late_writes() || write_bytes > backlog.bytes / FEW_WRITES || is_applied_at_once
+        {
             rate = rate.min(applied.scale(span, SECOND));
         }
         self.periods[0].rate = self.periods[0].rate.max(rate);
@@ -155,7 +158,8 @@ impl Sizer {
         // An old rate may keep the window open, but only the present one widens it.
         self.limit = self.best_limit().min(self.limit.max(self.limit_for(rate)));
         // With a long base latency, the rate alone would take many rounds to open the window.
-        if !self.has_late_writes() && latency <= 2 * self.base_latency() {
+        let backlog_time = if is_applied_at_once { span } else { latency };
+        if !self.has_late_writes() && backlog_time <= 2 * self.base_latency() {
             self.limit = self.limit.max(backlog.saturating_add(backlog));
         }
     }

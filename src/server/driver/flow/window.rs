@@ -513,6 +513,23 @@ mod tests {
     }
 
     #[test]
+    fn write_that_joins_a_backlog_late_does_not_widen_the_window() {
+        let limit_after = |late_write_bytes| {
+            let (mut window, none) = (Window::new(false), Load::default());
+            let at = |millis| Time::ZERO + Duration::from_millis(millis);
+            window.on_appended(at(0), Index(60), Load { bytes: 60_000, entries: 60 }, none, at(0));
+            if let Some(bytes) = late_write_bytes {
+                window.on_appended(at(390), Index(61), Load { bytes, entries: 1 }, none, at(390));
+            }
+            let applied = Index(61);
+            let progress = LogProgress { durable: applied, committed: applied, applied };
+            window.on_progress(at(400), progress, true);
+            window.limit().bytes
+        };
+        assert!(limit_after(Some(100)) <= limit_after(None) * 11 / 10);
+    }
+
+    #[test]
     fn idle_window_returns_to_its_initial_size() {
         let mut link = Link::new(100_000, 1);
         link.run_ms(1000);
