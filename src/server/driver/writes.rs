@@ -166,7 +166,7 @@ impl Driver {
         };
         let open_lanes =
             Lane::ALL.into_iter().filter(|lane| !self.room(*lane, Quota::Window).is_full());
-        let mut small = Lane::ALL.into_iter().filter_map(|lane| self.flow.next_if_small(lane));
+        let mut small = Lane::ALL.into_iter().filter_map(|lane| self.flow.next_small(lane));
         let next = self.flow.next_waiting(open_lanes).and_then(|next| turn(next, Quota::Window));
         next.or_else(|| small.find_map(|next| turn(next, Quota::Headroom)))
     }

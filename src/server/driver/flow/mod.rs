@@ -44,6 +44,9 @@ const SHEDDING_PERIOD: Duration = Duration::from_secs(1);
 /// The largest write that may use the window's headroom.
 const MAX_HEADROOM_WRITE_BYTES: usize = 1024;
 
+/// The search for such a write ends after this many flows. The fair order puts it near the front.
+const HEADROOM_SEARCH_FLOWS: usize = 32;
+
 /// So many rejections in one such period have the full text.
 const EXPLAINED_REJECTIONS: usize = 16;
 
@@ -338,13 +341,12 @@ impl FlowControl {
         self.queue.peek(lanes)
     }
 
-    /// The write whose turn it is in this lane, if it may use the headroom: it is small, and the only
-    /// one that its client has waiting.
-    pub(crate) fn next_if_small(&self, lane: Lane) -> Option<(Lane, &WaitingWrite)> {
-        self.queue.peek([lane]).filter(|(_, write)| {
-            write.command.len() <= MAX_HEADROOM_WRITE_BYTES
-                && self.queue.flow_len(write.waiter.client, lane) == 1
-        })
+    /// The next write in this lane that may use the headroom: it is small, and the only one that its
+    /// client has waiting. It needn't wait until the window has room for those before it.
+    pub(crate) fn next_small(&self, lane: Lane) -> Option<(Lane, &WaitingWrite)> {
+        let is_small = |write: &WaitingWrite| write.command.len() <= MAX_HEADROOM_WRITE_BYTES;
+        let mut flows = self.queue.flows_in_order(lane).take(HEADROOM_SEARCH_FLOWS);
+        flows.find(|writes| writes.len() == 1 && is_small(&writes[0])).map(|it| (lane, &it[0]))
     }
 
     /// Lends a client's writes to the caller, until `finish_turn`. Also returns the size of those

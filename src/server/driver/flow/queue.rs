@@ -143,8 +143,11 @@ impl FairQueue {
         self.flows.len()
     }
 
-    pub(super) fn flow_len(&self, client: ClientId, lane: Lane) -> usize {
-        self.flows.get(&(client, lane)).map_or(0, |flow| flow.writes.len())
+    pub(super) fn flows_in_order(
+        &self,
+        lane: Lane,
+    ) -> impl Iterator<Item = &VecDeque<WaitingWrite>> {
+        self.tags[lane as usize].iter().map(move |(_, client)| &self.flows[&(*client, lane)].writes)
     }
 
     /// Whether the client's next requests should stay in its socket.
