@@ -252,8 +252,9 @@ fn write_window_keeps_up_with_fixed_ones() {
     let overrides =
         ScenarioOverrides { faults: Some(vec![Fault::Flows]), ..ScenarioOverrides::default() };
     // Mixed lanes, slow syncs, some slow syncs among fast ones, a custom state machine, a slow
-    // transfer, and slow syncs of which the first window holds one write.
-    for seed in [97, 28, 87, 247, 20, 9036] {
+    // transfer, and slow syncs of which the first window holds one write. Then a small write that
+    // waits behind larger ones, and one at a gate whose bulk writes need ever more sessions.
+    for seed in [97, 28, 87, 247, 20, 9036, 40002, 40216] {
         let scenario = Scenario::generate(seed, &overrides);
         let report = run(&scenario, false);
         assert!(report.violation.is_none(), "seed {seed}: {scenario}: {:?}", report.violation);

@@ -167,6 +167,10 @@ impl Gate {
         self.log_out(client.user);
     }
 
+    pub(crate) const fn now(&self) -> Time {
+        self.env.now()
+    }
+
     /// The command timeout.
     pub(crate) const fn timeout(&self) -> Duration {
         self.env.timeout()

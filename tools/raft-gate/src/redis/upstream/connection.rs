@@ -181,6 +181,11 @@ impl<T: Io> Upstream<T> {
         self.work.is_none()
     }
 
+    /// Whether a write could be sent without opening a session first.
+    pub(super) fn has_session(&self, now: Time) -> bool {
+        self.session.is_usable(now)
+    }
+
     /// The batch in flight.
     pub(super) const fn batch(&self) -> Option<&Batch> {
         if let Some(WorkItem::Batch(batch)) = &self.work { Some(batch) } else { None }

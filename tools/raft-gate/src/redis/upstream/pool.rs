@@ -194,6 +194,7 @@ impl<T: Io> UpstreamPool<T> {
                 user,
                 "work must never be sent with another user's credentials"
             );
+            let index = self.writer_for(&work, traffic, &load, gate).unwrap_or(index);
             let upstream = &mut self.upstreams[index];
             upstream.set_auth(gate.user_auth(user));
             if traffic == TrafficClass::Writes
@@ -206,13 +207,49 @@ impl<T: Io> UpstreamPool<T> {
         None
     }
 
+    /// The idle connection that suits a write batch, if any does. Opening a session takes a commit
+    /// of its own, which is slow in an overload. So the heavy batches open spare ones for the light.
+    fn writer_for(
+        &self,
+        work: &WorkItem,
+        traffic: TrafficClass,
+        load: &UserLoad,
+        gate: &Gate,
+    ) -> Option<usize> {
+        let (WorkItem::Batch(batch), TrafficClass::Writes) = (work, traffic) else { return None };
+        let (now, user) = (gate.now(), work.user());
+        let auth = gate.user_auth(user);
+        let writers = self.connections(traffic, user);
+        let max_spare_count = writers.clone().count() / 4;
+        let mut idle = writers.filter(|(_, upstream)| upstream.is_idle());
+        let mut ready = idle.clone().filter(|(_, upstream)| {
+            upstream.has_session(now) && (user == UserId::GATE || upstream.has_auth(auth))
+        });
+        let opens_session = batch.weight() != BatchWeight::Light
+            && batch.session_seq.is_none()
+            && ready.clone().count() <= max_spare_count.min(load.busy_count + 1);
+        let unopened = opens_session.then(|| idle.find(|(_, it)| !it.has_session(now))).flatten();
+        unopened.or_else(|| ready.next()).map(|(index, _)| index)
+    }
+
+    /// The connections of a traffic class that a user may take, with their indexes.
+    fn connections(
+        &self,
+        traffic: TrafficClass,
+        user: UserId,
+    ) -> impl Iterator<Item = (usize, &Upstream<T>)> + Clone {
+        let is_gate_user = user == UserId::GATE;
+        let indexes =
+            if is_gate_user { 0..DEDICATED_UPSTREAMS } else { DEDICATED_UPSTREAMS..UPSTREAM_COUNT };
+        let upstreams = indexes.map(|index| (index, &self.upstreams[index]));
+        upstreams.filter(move |(_, upstream)| upstream.traffic == traffic)
+    }
+
     /// Computes the load on the connections of this traffic class for a user whose credentials are
     /// `auth`.
     fn user_load(&self, traffic: TrafficClass, user: UserId, auth: &ClientAuth) -> UserLoad {
         let is_gate_user = user == UserId::GATE;
-        let indexes =
-            if is_gate_user { 0..DEDICATED_UPSTREAMS } else { DEDICATED_UPSTREAMS..UPSTREAM_COUNT };
-        let indexes = indexes.filter(|index| self.upstreams[*index].traffic == traffic);
+        let indexes = self.connections(traffic, user).map(|(index, _)| index);
         let serves_user = |upstream: &Upstream<T>| is_gate_user || upstream.has_auth(auth);
 
         // A connection that acts as this user already is preferred, since `None` sorts first. Otherwise
