@@ -47,7 +47,7 @@ const MAX_HEADROOM_WRITE_BYTES: usize = 1024;
 /// The search for such a write ends after this many flows. The fair order puts it near the front.
 const HEADROOM_SEARCH_FLOWS: usize = 32;
 
-/// So many rejections in one such period have the full text.
+/// So many rejections in one `SHEDDING_PERIOD` have the full text.
 const EXPLAINED_REJECTIONS: usize = 16;
 
 #[derive(Debug)]
@@ -342,10 +342,13 @@ impl FlowControl {
     }
 
     /// The next write in this lane that may use the headroom: it is small, and the only one that its
-    /// client has waiting. It needn't wait until the window has room for those before it.
+    /// client has waiting. It may pass others, unless it would take what they are waiting for: a
+    /// place in the executor's job, or most of a narrow window.
     pub(crate) fn next_small(&self, lane: Lane) -> Option<(Lane, &WaitingWrite)> {
         let is_small = |write: &WaitingWrite| write.command.len() <= MAX_HEADROOM_WRITE_BYTES;
-        let mut flows = self.queue.flows_in_order(lane).take(HEADROOM_SEARCH_FLOWS);
+        let may_pass = lane == Lane::Direct && !self.window.is_narrow();
+        let count = if may_pass { HEADROOM_SEARCH_FLOWS } else { 1 };
+        let mut flows = self.queue.flows_in_order(lane).take(count);
         flows.find(|writes| writes.len() == 1 && is_small(&writes[0])).map(|it| (lane, &it[0]))
     }
 

@@ -133,7 +133,7 @@ impl Sizer {
             pause,
             progress: (applied, span),
         } = *delivery;
-        // If nothing was applied before this write, most of its backlog may have been sent already.
+        // If the whole backlog was applied at once, most of it may have been sent before this write.
         let is_applied_at_once = pause == latency;
         // The window at most doubles, because a short burst may pass a link faster than a long one.
         let mut rate = backlog.scale(latency.max(self.target / 2), SECOND);

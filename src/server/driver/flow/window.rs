@@ -188,9 +188,7 @@ impl Window {
         match quota {
             _ if self.is_stalled || self.rest_end.is_some() => Load::default(),
             _ if self.is_probing => self.limit().part(PROBE_DIVISOR),
-            Quota::Window if self.is_transferring || self.is_flooded() => {
-                self.limit().part(NARROW_DIVISOR)
-            }
+            Quota::Window if self.is_narrow() => self.limit().part(NARROW_DIVISOR),
             Quota::Window => self.limit(),
             Quota::Headroom => self.limit().part(HEADROOM_DIVISOR),
         }
@@ -198,6 +196,10 @@ impl Window {
 
     pub(super) const fn on_rejection(&mut self) {
         self.rejections.0 += REJECTION_BYTES;
+    }
+
+    pub(super) fn is_narrow(&self) -> bool {
+        self.is_transferring || self.is_flooded()
     }
 
     fn is_flooded(&self) -> bool {
@@ -517,6 +519,7 @@ mod tests {
         let limit_after = |late_write_bytes| {
             let (mut window, none) = (Window::new(false), Load::default());
             let at = |millis| Time::ZERO + Duration::from_millis(millis);
+            window.sizer.on_base_latency(Duration::from_millis(10), Duration::ZERO, none);
             window.on_appended(at(0), Index(60), Load { bytes: 60_000, entries: 60 }, none, at(0));
             if let Some(bytes) = late_write_bytes {
                 window.on_appended(at(390), Index(61), Load { bytes, entries: 1 }, none, at(390));

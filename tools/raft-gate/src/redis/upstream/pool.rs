@@ -194,7 +194,7 @@ impl<T: Io> UpstreamPool<T> {
                 user,
                 "work must never be sent with another user's credentials"
             );
-            let index = self.writer_for(&work, traffic, &load, gate).unwrap_or(index);
+            let index = self.choose_writer(&work, traffic, &load, gate).unwrap_or(index);
             let upstream = &mut self.upstreams[index];
             upstream.set_auth(gate.user_auth(user));
             if traffic == TrafficClass::Writes
@@ -208,8 +208,9 @@ impl<T: Io> UpstreamPool<T> {
     }
 
     /// The idle connection that suits a write batch, if any does. Opening a session takes a commit
-    /// of its own, which is slow in an overload. So the heavy batches open spare ones for the light.
-    fn writer_for(
+    /// of its own, which is slow in an overload. So bulk and slow batches open spare sessions for
+    /// light batches.
+    fn choose_writer(
         &self,
         work: &WorkItem,
         traffic: TrafficClass,
@@ -221,14 +222,15 @@ impl<T: Io> UpstreamPool<T> {
         let auth = gate.user_auth(user);
         let writers = self.connections(traffic, user);
         let max_spare_count = writers.clone().count() / 4;
-        let mut idle = writers.filter(|(_, upstream)| upstream.is_idle());
+        let idle = writers.filter(|(_, upstream)| upstream.is_idle());
         let mut ready = idle.clone().filter(|(_, upstream)| {
             upstream.has_session(now) && (user == UserId::GATE || upstream.has_auth(auth))
         });
         let opens_session = batch.weight() != BatchWeight::Light
             && batch.session_seq.is_none()
             && ready.clone().count() <= max_spare_count.min(load.busy_count + 1);
-        let unopened = opens_session.then(|| idle.find(|(_, it)| !it.has_session(now))).flatten();
+        let unopened = idle.filter(|(_, upstream)| opens_session && !upstream.has_session(now));
+        let unopened = unopened.min_by_key(|(_, it)| (!it.has_auth(auth), it.last_used));
         unopened.or_else(|| ready.next()).map(|(index, _)| index)
     }
 
