@@ -253,8 +253,9 @@ fn write_window_keeps_up_with_fixed_ones() {
         ScenarioOverrides { faults: Some(vec![Fault::Flows]), ..ScenarioOverrides::default() };
     // Mixed lanes, slow syncs, some slow syncs among fast ones, a custom state machine, a slow
     // transfer, and slow syncs of which the first window holds one write. Then a small write that
-    // waits behind larger ones, and one at a gate whose bulk writes need ever more sessions.
-    for seed in [97, 28, 87, 247, 20, 9036, 40002, 40216] {
+    // waits behind larger ones, one at a gate whose bulk writes need ever more sessions, and a write
+    // that is appended just before a burst of acknowledgements.
+    for seed in [97, 28, 87, 247, 20, 9036, 40002, 40216, 28051427] {
         let scenario = Scenario::generate(seed, &overrides);
         let report = run(&scenario, false);
         assert!(report.violation.is_none(), "seed {seed}: {scenario}: {:?}", report.violation);

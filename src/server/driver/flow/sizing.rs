@@ -133,8 +133,8 @@ impl Sizer {
             pause,
             progress: (applied, span),
         } = *delivery;
-        // If the whole backlog was applied at once, most of it may have been sent before this write.
-        let is_applied_at_once = pause == latency;
+        // After a pause for most of the latency, the backlog may have been sent before this write.
+        let is_applied_at_once = 4 * pause >= 3 * latency;
         // The window at most doubles, because a short burst may pass a link faster than a long one.
         let mut rate = backlog.scale(latency.max(self.target / 2), SECOND);
         // Acknowledgements come in bursts, which make either estimate too high at times. This one

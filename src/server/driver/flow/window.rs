@@ -533,6 +533,22 @@ mod tests {
     }
 
     #[test]
+    fn write_just_before_an_acknowledgement_does_not_widen_the_window() {
+        let (mut window, none) = (Window::new(false), Load::default());
+        let at = |millis| Time::ZERO + Duration::from_millis(millis);
+        window.sizer.on_base_latency(Duration::from_millis(200), Duration::ZERO, none);
+        for (millis, index, bytes) in [(0, 1, 1000), (1, 60, 59_000), (440, 61, 100)] {
+            let size = Load { bytes, entries: bytes.div_ceil(1000) };
+            window.on_appended(at(millis), Index(index), size, none, at(millis));
+        }
+        for (millis, applied) in [(441, Index(1)), (450, Index(61))] {
+            let progress = LogProgress { durable: applied, committed: applied, applied };
+            window.on_progress(at(millis), progress, true);
+        }
+        assert!(window.limit().bytes < 80_000, "{:?}", window.limit());
+    }
+
+    #[test]
     fn idle_window_returns_to_its_initial_size() {
         let mut link = Link::new(100_000, 1);
         link.run_ms(1000);
