@@ -5,10 +5,14 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use super::quota::trim_to_quota;
 
 const MAX_FILE_BYTES: u64 = 512 << 10;
+
+/// How long a line may wait for a sync.
+const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The size to which each quota class (events that clients can cause at will, such as rejections;
 /// see `quota.rs`) is trimmed in a full file. If trimming frees at least this much, the file is
@@ -23,6 +27,8 @@ pub(super) struct EventFiles {
     newer_len: u64,
     /// Whether the files' directory entries may not be durable yet.
     needs_dir_sync: bool,
+    /// When the first line since the last attempt to sync was appended.
+    unsynced_since: Option<Instant>,
 }
 
 impl EventFiles {
@@ -37,10 +43,15 @@ impl EventFiles {
         let (newer_file, newer_len) = (open_for_append(&newer_path)?, newer_lines.len() as u64);
         newer_file.set_len(newer_len)?;
         lines.append(&mut newer_lines);
-        Ok((
-            EventFiles { older_path, newer_path, newer_file, newer_len, needs_dir_sync: true },
-            lines,
-        ))
+        let files = EventFiles {
+            older_path,
+            newer_path,
+            newer_file,
+            newer_len,
+            needs_dir_sync: true,
+            unsynced_since: None,
+        };
+        Ok((files, lines))
     }
 
     /// Appends complete lines. On failure, none of them counts as written.
@@ -62,11 +73,18 @@ impl EventFiles {
             return Err(error);
         }
         self.newer_len += lines.len() as u64;
+        self.unsynced_since.get_or_insert_with(Instant::now);
         Ok(())
+    }
+
+    /// `None` if no line waits for a sync.
+    pub(super) fn time_until_sync(&self) -> Option<Duration> {
+        self.unsynced_since.map(|since| SYNC_INTERVAL.saturating_sub(since.elapsed()))
     }
 
     /// Makes all written lines durable.
     pub(super) fn sync(&mut self) -> io::Result<()> {
+        self.unsynced_since = None;
         self.newer_file.sync_data()?;
         if let (true, Some(directory)) = (self.needs_dir_sync, self.newer_path.parent()) {
             File::open(directory)?.sync_all()?;
@@ -86,6 +104,7 @@ impl EventFiles {
         self.newer_file = file;
         self.newer_len = lines.len() as u64;
         self.needs_dir_sync = true;
+        self.unsynced_since.get_or_insert_with(Instant::now);
         Ok(())
     }
 

@@ -35,10 +35,7 @@ const CLASS_QUOTA_BYTES: usize = MAX_BUFFER_BYTES / 8;
 /// The maximum size of a page, and therefore of a single event.
 const MAX_PAGE_BYTES: usize = 256 << 10;
 
-/// How long an event may wait for a sync.
-const SYNC_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The delay after a failed write.
+/// The delay after a failed write, unless the node stops meanwhile.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// How long an exiting process waits for its last events to be written.
@@ -209,13 +206,10 @@ impl SharedEventBuffer {
     /// afterwards.
     fn run_writer(&self, mut files: EventFiles) {
         let mut has_failed = false;
-        // When the oldest unsynced event was written.
-        let mut unsynced_since: Option<Instant> = None;
         loop {
-            let time_until_sync =
-                unsynced_since.map(|since| SYNC_INTERVAL.saturating_sub(since.elapsed()));
-            let result = if time_until_sync == Some(Duration::ZERO) {
-                unsynced_since = None;
+            let time_until_sync = files.time_until_sync();
+            let is_sync_due = time_until_sync == Some(Duration::ZERO);
+            let result = if is_sync_due {
                 files.sync()
             } else {
                 let (seqs, lines) = self.wait_for_unwritten(time_until_sync);
@@ -228,20 +222,23 @@ impl SharedEventBuffer {
                     continue;
                 }
                 files.append(&lines).map(|()| {
-                    unsynced_since.get_or_insert_with(Instant::now);
                     self.lock().first_unwritten_seq = Some(seqs.end);
                     self.events_written.notify_all();
                 })
             };
-            if let Err(error) = result {
-                if self.lock().is_finished {
+            let Err(error) = result else { continue };
+            let is_finished = self.lock().is_finished;
+            // Log only the first failure, since the warning is itself a recorded event.
+            if !is_finished && !std::mem::replace(&mut has_failed, true) {
+                log_write_error(&error);
+            }
+            // A failed sync must not hold up the next events, which may say why the node stops.
+            if !is_sync_due {
+                if is_finished {
                     return;
                 }
-                // Log only the first failure, since the warning is itself a recorded event.
-                if !std::mem::replace(&mut has_failed, true) {
-                    log_write_error(&error);
-                }
-                thread::sleep(RETRY_DELAY);
+                let is_running = |state: &mut RecorderState| !state.is_finished;
+                drop(self.event_added.wait_timeout_while(self.lock(), RETRY_DELAY, is_running));
             }
         }
     }
@@ -549,5 +546,25 @@ mod tests {
         record_lines(&without_directory, numbered_events(0..1));
         without_directory.finish();
         assert_eq!(read_all(&without_directory), numbered_events(0..1).collect::<String>());
+    }
+
+    #[test]
+    fn last_event_is_written_after_a_failed_sync() {
+        let root = tempfile::TempDir::new().unwrap();
+        let [directory, moved] = ["events", "moved"].map(|name| root.path().join(name));
+        std::fs::create_dir(&directory).unwrap();
+        let (mut files, _) = EventFiles::open(["old", "new"].map(|it| directory.join(it))).unwrap();
+        files.append(b"first\n").unwrap();
+        // The sync can't open the directory, as in a process without file descriptors.
+        std::fs::rename(&directory, &moved).unwrap();
+        while let Some(time) = files.time_until_sync().filter(|time| !time.is_zero()) {
+            thread::sleep(time);
+        }
+        let shared = SharedEventBuffer::default();
+        shared.lock().prepend_recovered(b"");
+        shared.lock().push(b"last\n");
+        shared.lock().is_finished = true;
+        shared.run_writer(files);
+        assert_eq!(std::fs::read_to_string(moved.join("new")).unwrap(), "first\nlast\n");
     }
 }
