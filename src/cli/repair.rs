@@ -17,7 +17,7 @@ use raft_net::tls::TlsFiles;
 use raft_ops::config::TlsMode;
 use raft_server::{ExitReason, PeerConnection, StartupRepair};
 use raft_storage::{LogProvider, PeerLineage, RemoteLog};
-use raft_wire::{AdminRequest, LogPage, LogRequest, PeerState, RejectionCode};
+use raft_wire::{AdminRequest, LogPage, LogRequest, PeerState};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -96,13 +96,8 @@ impl LogProvider for RepairClient {
 
     /// Fetches the peer's lineage, which reveals whether two logs have forked.
     fn fetch_lineage(&mut self) -> Result<PeerLineage, String> {
-        let response = match self.client.idle_client().admin_request(&AdminRequest::PeerState) {
-            // Releases up to 0.10 don't support this request.
-            Err(client_error) if is_unknown_request(&client_error) => {
-                return Ok(PeerLineage::default());
-            }
-            response => response.map_err(describe_client_error)?,
-        };
+        let response = self.client.idle_client().admin_request(&AdminRequest::PeerState);
+        let response = response.map_err(describe_client_error)?;
         let state = PeerState::decode(&mut ByteReader::new(&response))
             .map_err(|error| error.to_string())?;
         Ok(PeerLineage {
@@ -124,14 +119,6 @@ impl LogProvider for RepairClient {
     fn wait(&mut self) {
         thread::sleep(RETRY_DELAY);
     }
-}
-
-fn is_unknown_request(error: &ClientError) -> bool {
-    let ClientError::Refused(rejection) = error else { return false };
-    matches!(
-        rejection.reason,
-        RejectionReason::Node { code: RejectionCode::BadRequest | RejectionCode::Unsupported, .. }
-    )
 }
 
 /// Describes why a request to a single node failed: the node's own message if it rejected the

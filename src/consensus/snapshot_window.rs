@@ -16,7 +16,7 @@ use raft_model::{MAX_CHUNK_BYTES, Time};
 /// The initial and smallest window. It is also the largest for a peer that advertises none.
 const BASE_CHUNKS: u64 = 4;
 
-/// The window that every receiver must accept, because older leaders ignore what it advertises.
+/// The window that every receiver must accept, whatever it advertises.
 pub(super) const BASE_WINDOW_BYTES: u64 = BASE_CHUNKS * MAX_CHUNK_BYTES as u64;
 
 /// A negotiated limit is split into at least this many chunks, so that rounding wastes little of it.

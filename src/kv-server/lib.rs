@@ -37,7 +37,6 @@ use std::mem;
 use std::ops::ControlFlow;
 
 use bytes::BytesMut;
-use raft_commands::etcd;
 use raft_commands::redis::CursorCache;
 use raft_commands::redis::link::LinkUpdate;
 use raft_model::{Batch, Index, LogId, LogTime, Time};
@@ -191,14 +190,11 @@ impl MachineService for StoreService {
 
     fn validate_command(&self, command: &[u8], limits: &NodeLimits) -> Result<u32, RequestError> {
         if executor::needs_execution(command) {
-            let (feature_level, max_bytes) = if executor::is_etcd_request(command) {
-                (etcd::MIN_FEATURE_LEVEL, MAX_COMMAND_BYTES)
-            } else {
-                (MAPS_LEVEL, MAX_REDIS_BATCH_BYTES)
-            };
+            let is_etcd = executor::is_etcd_request(command);
+            let max_bytes = if is_etcd { MAX_COMMAND_BYTES } else { MAX_REDIS_BATCH_BYTES };
             check_size("the command", command.len(), max_bytes as u64)?;
             executor::decode_session(command).map_err(InvalidCommandError::Malformed)?;
-            return Ok(feature_level);
+            return Ok(0);
         }
         required_feature_level(command, limits.max_value_bytes)
             .map_err(RequestError::InvalidCommand)

@@ -18,10 +18,6 @@ pub struct ClockOffset {
 }
 
 impl ClockOffset {
-    /// The feature level from which a leader records its clock offset in the log.
-    #[doc(hidden)]
-    pub const FEATURE_LEVEL: u32 = 11;
-
     /// Computes the offset from the log time and wall-clock time of the entry at `first_index`.
     #[must_use]
     pub const fn new(first_index: Index, time: LogTime, unix_nanos: u64) -> ClockOffset {

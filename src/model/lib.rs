@@ -34,6 +34,7 @@ mod crc;
 mod entry;
 pub mod etcd_trailer;
 pub mod events;
+pub mod feature_level;
 mod hash;
 mod ids;
 mod index_range;

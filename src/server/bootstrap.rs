@@ -161,7 +161,7 @@ impl Bootstrapper {
 
     /// The highest feature level that all `initial_members` support, or 0 if the level of any of
     /// them is unknown.
-    pub(crate) fn common_feature_level(&self, initial_members: &Configuration) -> u32 {
+    fn common_feature_level(&self, initial_members: &Configuration) -> u32 {
         let level = |member: Member| match self.feature_levels.get(&member.id) {
             Some((known_member, level)) if *known_member == member => *level,
             _ => 0,

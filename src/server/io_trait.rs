@@ -9,6 +9,7 @@ use std::io::{self, Read, Write};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use raft_model::feature_level::MIN_FEATURE_LEVEL;
 use raft_model::{LogTime, Time};
 use raft_ops::config::Address;
 use raft_state::machine::checkpoint::FEATURE_LEVEL;
@@ -16,6 +17,7 @@ use raft_storage::{
     FileReport, FileWork, LineageReport, LineageWork, LogReport, LogWork, StorageError,
 };
 use raft_wire::AdminRequest;
+use raft_wire::VersionRange;
 
 use super::connections::connection::{ConnectionId, DialTarget};
 use super::driver::{Job, JobReport};
@@ -41,16 +43,10 @@ pub trait Io {
     /// Returns 128 random bits.
     fn random(&mut self) -> u128;
 
-    /// The highest feature level that the node supports. The simulator overrides it to run nodes of
-    /// earlier versions.
-    fn feature_level(&self) -> u32 {
-        FEATURE_LEVEL
-    }
-
-    /// Whether the node knows the handshake's field for the snapshot window. The simulator's nodes
-    /// of earlier versions don't.
-    fn negotiates_snapshot_window(&self) -> bool {
-        true
+    /// The feature levels at which the node can run a cluster. The simulator overrides them to model
+    /// an upgrade.
+    fn feature_levels(&self) -> VersionRange {
+        VersionRange { lowest: MIN_FEATURE_LEVEL, highest: FEATURE_LEVEL }
     }
 
     /// Whether small snapshots and entries take the code paths for large ones. Without this, the

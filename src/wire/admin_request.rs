@@ -4,10 +4,10 @@
 //! Some come from a gate or an archiver.
 
 use bytes::Bytes;
-use raft_model::{AuditRecord, ByteReader, DecodeError, Index, PutBytes};
+use raft_model::{AuditRecord, ByteReader, DecodeError, PutBytes};
 
 use super::GateAnnouncement;
-use super::archive::{ArchiverStatus, LegacyArchiveReport, put_age, read_age};
+use super::archive::ArchiverStatus;
 
 // The tag (first byte) of each request. State machine queries use lower tags.
 const TAG_EVENTS: u8 = 64;
@@ -21,6 +21,9 @@ const TAG_ANNOUNCE_GATE: u8 = 71;
 const TAG_ARCHIVER_REPORT: u8 = 72;
 const TAG_PEER_STATE: u8 = 73;
 const TAG_DATA_AGE: u8 = 74;
+
+/// What follows `TAG_ARCHIVE`.
+const ARCHIVE_RESERVED: [u8; 17] = [0; 17];
 
 /// The maximum number of audit records in one report.
 #[doc(hidden)]
@@ -53,10 +56,9 @@ pub enum AdminRequest {
     /// Reports what a gate has denied its clients, in at most [`MAX_AUDIT_RECORDS`] records.
     #[doc(hidden)]
     AuditReport(Vec<AuditRecord>),
-    /// Gets the node's [`ArchiveState`](super::ArchiveState). An archiver of version 0.9 includes
-    /// its report.
+    /// Gets the node's [`ArchiveState`](super::ArchiveState).
     #[doc(hidden)]
-    Archive { report: Option<LegacyArchiveReport> },
+    Archive,
     /// Gets the IP addresses at which the node observes the members that have host names.
     #[doc(hidden)]
     ObservedAddresses,
@@ -134,10 +136,9 @@ impl AdminRequest {
                 out.put_bool(set.is_some());
                 out.put_short_bytes(set.as_deref().unwrap_or_default().as_bytes());
             }
-            AdminRequest::Archive { report } => {
+            AdminRequest::Archive => {
                 out.put_u8(TAG_ARCHIVE);
-                put_age(report.map(|report| report.age), out);
-                out.put_u64_le(report.map_or(0, |report| report.last.0));
+                out.put_slice(&ARCHIVE_RESERVED);
             }
             AdminRequest::ArchiverReport(status) => {
                 out.put_u8(TAG_ARCHIVER_REPORT);
@@ -174,9 +175,11 @@ impl AdminRequest {
                 AdminRequest::LogLevels { set: has_filter.then(|| filter.to_owned()) }
             }
             TAG_ARCHIVE => {
-                let age = read_age(&mut reader)?;
-                let last = Index(reader.u64("last archived entry")?);
-                AdminRequest::Archive { report: age.map(|age| LegacyArchiveReport { age, last }) }
+                let reserved = reader.take("reserved", ARCHIVE_RESERVED.len())?;
+                if reserved != ARCHIVE_RESERVED {
+                    return Err(reader.invalid("reserved", reserved.len(), reserved[0].into()));
+                }
+                AdminRequest::Archive
             }
             TAG_ARCHIVER_REPORT => {
                 AdminRequest::ArchiverReport(ArchiverStatus::decode(&mut reader)?)
@@ -229,11 +232,17 @@ mod tests {
             AuditRecord { kind: AuditKind::Login, actor, reason: "no".to_owned(), count: 3 };
         let requests = IntendedAction::UNIT_VARIANTS.map(AdminRequest::CheckPermission).into_iter();
         let requests = requests.chain([AdminRequest::AuditReport(vec![record; 2]), events]);
-        let reports =
-            [None, Some(LegacyArchiveReport { age: Duration::from_secs(3), last: Index(9) })];
-        let requests = requests.chain(reports.map(|report| AdminRequest::Archive { report }));
-        let requests = requests.chain([AdminRequest::AnnounceGate(GateAnnouncement::default())]);
-        let status = ArchiverStatus { archiver: 5, is_broken: true, ..reports[1].unwrap().into() };
+        let announcement = AdminRequest::AnnounceGate(GateAnnouncement::default());
+        let requests = requests.chain([AdminRequest::Archive, announcement]);
+        let (age, last) = (Duration::from_secs(3), raft_model::Index(9));
+        let status = ArchiverStatus {
+            archiver: 5,
+            last,
+            age: Some(age),
+            audit_age: age,
+            is_broken: true,
+            is_base_overdue: false,
+        };
         let requests =
             requests.chain([AdminRequest::ArchiverReport(status), AdminRequest::PeerState]);
         let requests = requests.chain([AdminRequest::DataAge]);

@@ -4,16 +4,6 @@ use std::time::Duration;
 
 use raft_model::{ByteReader, DecodeError, Index, PutBytes};
 
-/// The subset of [`ArchiverStatus`] that archivers and nodes of version 0.9 understand.
-#[doc(hidden)]
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct LegacyArchiveReport {
-    /// The time since the archive last contained all committed entries.
-    pub age: Duration,
-    /// The last archived entry. The archiver still needs all later entries.
-    pub last: Index,
-}
-
 /// An archiver's progress, and the health of its archive.
 #[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -45,20 +35,7 @@ pub struct ArchiveState {
     pub age: Option<Duration>,
 }
 
-impl From<LegacyArchiveReport> for ArchiverStatus {
-    fn from(LegacyArchiveReport { age, last }: LegacyArchiveReport) -> ArchiverStatus {
-        ArchiverStatus { last, age: Some(age), audit_age: age, ..ArchiverStatus::default() }
-    }
-}
-
 impl ArchiverStatus {
-    /// Converts the status for a node of version 0.9. Returns `None` if the archive can't be
-    /// restored, because such a node only raises an alert when reports stop arriving.
-    #[must_use]
-    pub fn to_legacy_report(&self) -> Option<LegacyArchiveReport> {
-        self.age.map(|age| LegacyArchiveReport { age, last: self.last })
-    }
-
     pub(super) fn encode(&self, out: &mut impl PutBytes) {
         out.put_u32_le(self.archiver);
         out.put_u64_le(self.last.0);

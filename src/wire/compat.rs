@@ -13,9 +13,8 @@ pub use super::{
     FrameKind as Kind, GateAnnouncement as Announcement, GateEndpoint as GatePort,
     GateInfo as ListedGate, GateRoster as Roster, HELLO_REPLY_MAGIC as ANSWER_MAGIC,
     HelloRejection as HelloRefusal, HelloReply as HelloAnswer, HelloResult as HelloVerdict,
-    HelloResult as Verdict, IntendedAction as Intent, LARGE_REDIS_BATCH_LEVEL as LONG_CALLS_LEVEL,
-    LegacyArchiveReport as ArchiveReport, LogPage as LogPart, LogRequest as LogQuestion,
-    MAX_AUDIT_RECORDS as MAX_REPORTED, MAX_LOG_ANCHORS as MAX_PLACES,
+    HelloResult as Verdict, IntendedAction as Intent, LogPage as LogPart,
+    LogRequest as LogQuestion, MAX_AUDIT_RECORDS as MAX_REPORTED, MAX_LOG_ANCHORS as MAX_PLACES,
     MAX_REDIS_BATCH_BYTES as MAX_CALLS_BYTES, MessageSummary as Summary, MissingNode as Awaited,
     PROTOCOL_VERSIONS as PROTOCOL, PeerInfo as Party, PolledStream as Polled,
     ReadPartBuilder as OpenPart, Recipient as Addressed, RejectionCause as RefusalCause,
@@ -36,11 +35,7 @@ impl AdminRequest {
 }
 
 #[doc(hidden)]
-impl ArchiverStatus {
-    pub fn as_report(&self) -> Option<LegacyArchiveReport> {
-        self.to_legacy_report()
-    }
-}
+impl ArchiverStatus {}
 
 #[doc(hidden)]
 impl EventsReplyBuilder {

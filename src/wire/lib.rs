@@ -70,7 +70,7 @@ mod write_runs;
 
 pub use admin_request::{AdminRequest, IntendedAction, MAX_AUDIT_RECORDS};
 pub use append::{SplitAppend, encode_append_header, split_append};
-pub use archive::{ArchiveState, ArchiverStatus, LegacyArchiveReport};
+pub use archive::{ArchiveState, ArchiverStatus};
 pub use bootstrap::{BootstrapReply, encode_bootstrap};
 pub use capture::{CaptureError, CaptureReader};
 pub use codes::VOLUME_FULL;
@@ -124,10 +124,6 @@ pub const MAX_BULK_FRAME_BYTES: usize = 64 << 10;
 /// accepts from a client, plus a script. A batch may exceed the entry size limit, since only its
 /// effects are logged.
 pub const MAX_REDIS_BATCH_BYTES: usize = 17 << 20;
-
-/// The feature level (see docs/guide/how-to/upgrade.md) from which all nodes accept Redis batches that
-/// exceed the entry size limit. Older nodes close the connection.
-pub const LARGE_REDIS_BATCH_LEVEL: u32 = 9;
 
 /// The request id of the ping by which a client subscribes to reports of its long-running requests.
 /// The node sends the reports as [`ReplyBody::Part`]s with this id.

@@ -1,8 +1,7 @@
 //! Chooses the time in a new file's name, and notices steps of the leader's clock.
 //!
 //! A name has the log's *date* (see `log_dates.rs`). A file without such a record inherits the
-//! offset from the previous name. The archiver's own clock only names the files of a log without
-//! dates, and tells a step from an outage.
+//! offset from the previous name. The archiver's own clock only tells a step from an outage.
 
 use std::time::Duration;
 
@@ -40,7 +39,6 @@ pub(super) fn timestamp_at(
     let own_time = source.head.timestamp.at_log_time(time);
     match (offset, previous) {
         (Some(offset), _) => own_time.dated_by(offset),
-        _ if !source.head.has_dates => own_time,
         (None, Some(previous)) if previous.last.term == term => {
             previous.timestamp.at_log_time(time)
         }
@@ -72,9 +70,6 @@ pub(super) fn record_head_date(
     is_inherited: bool,
 ) {
     let mut state = archiver.lock_state();
-    if !source.head.has_dates {
-        return;
-    }
     if is_inherited {
         state.inherited_date.get_or_insert((source.head_read.start, date.wall));
         return;

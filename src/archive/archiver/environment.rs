@@ -64,8 +64,6 @@ pub struct LogHead {
     pub last_time: LogTime,
     /// The current log time, and the archiver's own wall clock.
     pub timestamp: DualTimestamp,
-    /// Whether the leader records its wall clock in the log.
-    pub has_dates: bool,
     /// The leader's state hash at a recent entry, against which a restore is verified.
     pub checkpoint: CheckpointReport,
     /// The leader has only the entries after this one.

@@ -58,6 +58,8 @@ pub struct ClientAuth {
     /// The cluster that the clients are *bound* to: they reject the nodes of any other cluster. If
     /// `None`, each client binds separately, so one `ClientAuth` can serve several clusters.
     pub(super) binding: Option<ClusterBinding>,
+    /// Whether the clients reject the nodes of releases before 0.13.
+    pub(super) rejects_old_nodes: bool,
 }
 
 #[derive(Clone)]
@@ -109,6 +111,13 @@ impl ClientAuth {
     /// known.
     pub(super) fn known_history_hash(&self) -> Option<u128> {
         self.binding.as_ref()?.history_hash()
+    }
+
+    /// Makes the clients reject nodes of releases before 0.13, which can't decode all requests.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn rejecting_old_nodes(self) -> ClientAuth {
+        ClientAuth { rejects_old_nodes: true, ..self }
     }
 
     /// Binds the clients to the same cluster as the clients of `other`.
@@ -198,8 +207,7 @@ impl ClientAuth {
     }
 
     /// Impersonates `user`, with exactly that user's permissions. If permissions are enabled, the
-    /// token or certificate must belong to an admin. Nodes before version 0.7 reject the
-    /// connection.
+    /// token or certificate must belong to an admin.
     ///
     /// # Errors
     ///

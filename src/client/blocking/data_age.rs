@@ -40,14 +40,8 @@ impl Client {
 
     fn request_age_bound(&mut self) -> Result<AgeBound, ClientError> {
         let requested_at = Instant::now();
-        let reported = match self.admin_request(&AdminRequest::DataAge) {
-            Ok(response) => DataAge::decode(&response).map_err(|error| {
-                ClientError::rejected(RejectionReason::Answer(error), Vec::new())
-            })?,
-            // Releases up to 0.12 don't know the request.
-            Err(error) if error.is_unsupported() => DataAge::default(),
-            Err(error) => return Err(error),
-        };
+        let reported = DataAge::decode(&self.admin_request(&AdminRequest::DataAge)?)
+            .map_err(|error| ClientError::rejected(RejectionReason::Answer(error), Vec::new()))?;
         Ok(AgeBound { reported, requested_at })
     }
 }

@@ -43,8 +43,7 @@ pub struct DownloadClient {
     pub(crate) parts: VecDeque<RequestedPart>,
     /// How many parts may be requested.
     window: usize,
-    /// Halved whenever the node is too busy for a window. Older nodes have one queue of 64 chunks for
-    /// all clients.
+    /// Halved whenever the node is too busy for a window.
     window_limit: usize,
     shortest_delay: Duration,
 }

@@ -45,8 +45,7 @@ pub struct KeyChange {
     pub index: Index,
     /// The new value; `None` if the key was deleted or has expired.
     pub value: Option<Value>,
-    /// The leader's wall clock at the change; `None` if the leader no longer knows it, or runs
-    /// release 0.10 or earlier.
+    /// The leader's wall clock at the change; `None` if the leader no longer knows it.
     pub date: Option<SystemTime>,
     /// The user who made the change, if the leader knows one. An expiry has none, and neither has a
     /// change that was made while permissions were off.
@@ -70,7 +69,7 @@ impl Client {
     /// leader retains the changes in its last `RecentBytes` of entries, and the last write of every
     /// existing key. A Redis collection appears as an empty value.
     ///
-    /// The read is always linearizable. It requires the `history` feature and nodes of version 0.7.
+    /// The read is always linearizable. It requires the `history` feature.
     ///
     /// ```
     /// # use raft_test_cluster::lone_node;

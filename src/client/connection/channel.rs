@@ -38,7 +38,7 @@ impl HandshakeOptions {
         HandshakeOptions { cluster, start_number, feature_level: FEATURE_LEVEL, auth }
     }
 
-    /// Imitates a client of an earlier version, which can't decode anything above feature level
+    /// Imitates a client that can't decode anything above feature level
     /// `level`. For tests only.
     #[doc(hidden)]
     #[must_use]
@@ -152,8 +152,7 @@ pub struct Channel {
     scratch: Vec<u8>,
 }
 
-/// What a node reports in the handshake in addition to its [`PeerInfo`]. Versions up to 0.9 report
-/// only their state machine.
+/// What a node reports in the handshake in addition to its [`PeerInfo`].
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]

@@ -12,6 +12,7 @@ use std::net::IpAddr;
 use std::panic::AssertUnwindSafe;
 
 use raft_model::NodeId;
+use raft_model::feature_level::{MIN_FEATURE_LEVEL, UPGRADE_ADVICE};
 use raft_wire::{
     FillStopReason, HelloRejection, HelloResult, PeerInfo, PolledStream, Recipient, Reply,
     WireError,
@@ -188,7 +189,7 @@ impl<S: Read + Write> Connection<S> {
                 .map_err(|error| ConnectionError::Lost(ConnectionLostError::Malformed(error)))?
             {
                 Some(ChannelEvent::Greeted(hello_reply)) => match hello_reply.verdict {
-                    HelloResult::Accepted { .. } => self.on_accepted(hello_reply.party),
+                    HelloResult::Accepted { .. } => self.on_accepted(hello_reply.party)?,
                     HelloResult::Refused { code, text, .. } => {
                         return Err(ConnectionError::Refused { code, text });
                     }
@@ -205,11 +206,18 @@ impl<S: Read + Write> Connection<S> {
         }
     }
 
-    fn on_accepted(&mut self, node: PeerInfo) {
+    fn on_accepted(&mut self, node: PeerInfo) -> Result<(), ConnectionError> {
+        let level = node.features.highest;
+        if self.auth.rejects_old_nodes && level < MIN_FEATURE_LEVEL {
+            let text =
+                format!("the node supports feature levels only up to {level}. {UPGRADE_ADVICE}");
+            return Err(ConnectionError::Refused { code: HelloRejection::FEATURE_LEVEL, text });
+        }
         self.node = Some(node);
         if let Some(binding) = &self.auth.binding {
             binding.routes.update(self.channel.observed_addresses());
         }
+        Ok(())
     }
 
     fn on_reply(&mut self, reply: &Reply) {

@@ -17,6 +17,3 @@ pub use executor::{ReadLimits, ReadOutcome, WriteLimits, execute, might_return_e
 pub use leases::read_leases;
 pub use raft_state::etcd::*;
 pub use {executor::response_header, range::to_key_value};
-
-/// The feature level that etcd writes require.
-pub const MIN_FEATURE_LEVEL: u32 = 8;

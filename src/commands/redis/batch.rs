@@ -42,9 +42,6 @@ const WAIT_TAG: u8 = b'W';
 /// [`Batch::express`].
 const SKIP_TAG: u8 = b'S';
 
-/// The feature level from which all nodes know [`Batch::express`].
-pub const EXPRESS_READS_LEVEL: u32 = 13;
-
 /// In a response, the first byte of a `redis.log` line; no reply starts with it either. After the
 /// calls of a batch, it encodes [`Batch::wants_log`].
 const LOG_LINE_TAG: u8 = b'L';

@@ -80,11 +80,6 @@ impl Reply {
         matches!(self, Reply::Error(text) if text == NOT_PERMITTED)
     }
 
-    /// Whether the node doesn't know the command, for example because it runs an older release.
-    pub fn is_unknown_command_error(&self) -> bool {
-        self.split_error().is_some_and(|(_, message)| message.starts_with("unknown command"))
-    }
-
     /// Whether this error means that a script can never run, because its syntax or shebang line is
     /// invalid.
     pub fn is_invalid_script_error(&self) -> bool {

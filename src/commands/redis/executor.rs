@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_model::{Index, LogId, LogTime, SplitMix64, Term};
-use raft_state::kv::effect::{EXECUTED_RESPONSE_TAG, PATCH_FEATURE_LEVEL};
+use raft_state::kv::effect::EXECUTED_RESPONSE_TAG;
 use raft_state::kv::execution::can_cache_response;
 use raft_state::kv::{
     AccessRight, ExecutionResult, Role, SessionHeader, State, Store, UserCommand,
@@ -148,7 +148,6 @@ pub fn execute(
             let access = StoreAccess::Write(store, effect_log, id.index);
             let mut keyspace =
                 Keyspace::new(access, context.time(), request.batch, env, engine, FULL_BUDGET);
-            keyspace.feature_level = context.common.feature_level();
             keyspace.notifications = NotificationFlags::from_store(&original_store);
             let mode = ExecutionMode::Write { original_store: &original_store, session_capacity };
             let (outcomes, _) =
@@ -202,7 +201,6 @@ pub fn read_chunked(
     let mut keyspace = Keyspace::new(access, now, batch, env, engine, budget);
     // A read may report a key as absent only if it had expired by the last applied entry.
     keyspace.expiry_cutoff = live_view.cutoff;
-    keyspace.feature_level = state.feature_level();
     let (mut response, long_reply) = keyspace.run_batch(mode)?;
     let mut trailer = Vec::new();
     keyspace.put_trailer(state.applied().term, &mut trailer);
@@ -274,7 +272,6 @@ impl<'a> Keyspace<'a> {
             is_first_attempt: false,
             footprint: WriteFootprint::default(),
             key_effect_count: 0,
-            feature_level: 0,
             notifications: NotificationFlags::OFF,
             reporter: ReportBuilder::new(batch, env.clock),
             patch_budget: 0,
@@ -478,12 +475,10 @@ impl<'a> Keyspace<'a> {
         self.notification_overflow =
             NotificationOverflow::new(self.effect_bytes() == 0 && !self.notifications.is_off());
         self.reporter.start_call(call);
-        if self.feature_level >= PATCH_FEATURE_LEVEL {
-            // A *patch* logs only the changed bytes of a value. A few randomly chosen calls use no
-            // patches; see `CALLS_PER_UNPATCHED_CALL`.
-            let logs_whole_values = self.random_below(CALLS_PER_UNPATCHED_CALL) == 0;
-            self.patch_budget = if logs_whole_values { 0 } else { PATCH_BUDGET_BYTES };
-        }
+        // A *patch* logs only the changed bytes of a value. A few randomly chosen calls use no
+        // patches; see `CALLS_PER_UNPATCHED_CALL`.
+        let logs_whole_values = self.random_below(CALLS_PER_UNPATCHED_CALL) == 0;
+        self.patch_budget = if logs_whole_values { 0 } else { PATCH_BUDGET_BYTES };
         if let Some(engine) = &mut self.script_engine {
             engine.start_call();
         }

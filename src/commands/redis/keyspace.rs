@@ -122,8 +122,6 @@ pub(super) struct Keyspace<'a> {
     /// Keys that have expired by this time count as absent. For a write this is `now`, and for a read it is
     /// the log time of the last applied entry.
     pub(super) expiry_cutoff: LogTime,
-    /// The cluster's feature level.
-    pub(super) feature_level: u32,
     /// The keyspace notifications that commands publish. For a read they are off.
     pub(super) notifications: NotificationFlags,
     /// Collects the statistics that the gate receives with the replies, for `INFO`, `SLOWLOG` and

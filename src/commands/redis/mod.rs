@@ -41,8 +41,8 @@ pub use args::{
     ArgError, Args, DATABASE_COUNT, Database, MAX_QUOTED_BYTES, parse_integer, truncate_for_error,
 };
 pub use batch::{
-    Batch, BatchDecodeError, Call, CallOutcome, EXPRESS_READS_LEVEL, Express, ResponseTrailer,
-    Script, WaitCondition, WatchedKey,
+    Batch, BatchDecodeError, Call, CallOutcome, Express, ResponseTrailer, Script, WaitCondition,
+    WatchedKey,
 };
 pub use chunked::{BatchReadResponse, ChunkedReply};
 pub use client_counts::ClientCounts;

@@ -12,10 +12,6 @@ use raft_model::{ByteReader, DecodeError, Term};
 use super::batch::{put_args, put_list, read_args};
 use super::reply_codec::read_list;
 
-/// The feature level from which all nodes produce reports, and send keyspace notifications and
-/// changed keys.
-pub const REPORTS_LEVEL: u32 = 10;
-
 /// The first byte of a [`ReportRequest`] and of a [`BatchReport`]. No reply begins with it.
 pub(super) const REPORT_TAG: u8 = b'R';
 

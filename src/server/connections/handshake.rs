@@ -9,6 +9,7 @@
 //! A *start number* identifies one process.
 
 mod bootstrap_plan;
+mod feature_levels;
 mod rollback_detection;
 
 use std::collections::BTreeMap;
@@ -48,8 +49,8 @@ pub(crate) struct LocalNode {
     /// Whether the node was started with `--join`, so it never bootstraps a cluster and waits to be
     /// added to one.
     pub(crate) join_only: bool,
-    /// The highest feature level that the node supports.
-    pub(crate) feature_level: u32,
+    /// The feature levels at which the node can run a cluster.
+    pub(crate) feature_levels: VersionRange,
 }
 
 /// The node's state at the time of a hello. The default is a node that isn't in a cluster.
@@ -156,7 +157,7 @@ impl Handshaker {
     /// contains it.
     pub(crate) fn build_hello(&self, id: Option<NodeId>, local: &LocalState<'_>) -> Hello {
         Hello {
-            party: self.local_info(local),
+            party: self.local_info(ConnectionKind::Peer, local),
             to: Recipient { id, incarnation: None },
             purpose: ConnectionKind::Peer,
             authentication: Authentication::default(),
@@ -179,10 +180,7 @@ impl Handshaker {
                     .unwrap_or(PROTOCOL_VERSIONS.highest),
                 feature_level: match local.feature_level {
                     // The cluster's level isn't known yet.
-                    0 => {
-                        let supported = self.supported_feature_levels();
-                        supported.highest_common(hello.party.features).unwrap_or(supported.highest)
-                    }
+                    0 => self.local_node.feature_levels.highest.min(hello.party.features.highest),
                     level => level,
                 },
             },
@@ -192,7 +190,8 @@ impl Handshaker {
             id: member.map(|member| member.id),
             incarnation: member.map(|member| member.incarnation),
         };
-        HelloReply { party: self.local_info(local), to, purpose: hello.purpose, verdict }
+        let party = self.local_info(hello.purpose, local);
+        HelloReply { party, to, purpose: hello.purpose, verdict }
     }
 
     /// Validates a hello, and returns the sender's relation to this node.
@@ -261,16 +260,11 @@ impl Handshaker {
             && peer.member.is_some_and(|member| configuration.member(member).is_some())
     }
 
-    /// The feature levels that this node supports. A new cluster starts at 0.
-    const fn supported_feature_levels(&self) -> VersionRange {
-        VersionRange { lowest: 0, highest: self.local_node.feature_level }
-    }
-
-    fn local_info(&self, local: &LocalState<'_>) -> PeerInfo {
+    fn local_info(&self, kind: ConnectionKind, local: &LocalState<'_>) -> PeerInfo {
         let (cluster, epoch) = local.cluster.unzip();
         PeerInfo {
             protocol: PROTOCOL_VERSIONS,
-            features: self.supported_feature_levels(),
+            features: self.announced_feature_levels(kind, local),
             cluster,
             epoch: epoch.unwrap_or_default(),
             member: Some(self.local_node.member),
@@ -340,15 +334,7 @@ impl Handshaker {
             return Err(reject(HelloRejection::WRONG_NAME, message));
         }
         self.check_identity(member)?;
-        // A node that hasn't applied the first entry yet doesn't know the feature level.
-        let is_level_known = local.feature_level > 0;
-        if is_level_known && !peer.features.contains(local.feature_level) {
-            let message = format!(
-                "the cluster's feature level is {}, and the sender supports {} to {}",
-                local.feature_level, peer.features.lowest, peer.features.highest
-            );
-            return Err(reject(HelloRejection::FEATURE_LEVEL, message));
-        }
+        self.check_cluster_level(peer, local)?;
         let relation = self.check_cluster(peer, local)?;
         self.check_membership(member, peer, local)?;
         if relation == PeerRelation::SameCluster && !local.is_peer_in_doubt {

@@ -16,8 +16,8 @@ use crate::driver::{MachineState, MachineType, SnapshotLoader, check_last_applie
 use crate::exit::ExitReason;
 
 /// The feature level from which a restored cluster skips the indexes that the lost cluster may have
-/// used, since clients use indexes as revisions and fencing tokens. An older node would continue
-/// right after the backup's index, so below this level all nodes must continue there.
+/// used, since clients use indexes as revisions and fencing tokens. A cluster whose stored bootstrap
+/// entry has a lower level has continued right after the backup's index, and so must a late member.
 const INDEX_SKIP_FEATURE_LEVEL: u32 = 10;
 
 /// A snapshot file outside of a data directory. Its header and footer are valid.
@@ -117,7 +117,7 @@ pub(super) fn initial_snapshot(
         let index = continuation_index(machine.0.common().applied().index, bootstrap.time());
         machine = machine.advance_to(index);
     } else {
-        let detail = "a node older than version 0.9 takes part in the restore, so revisions and \
+        let detail = "the restore began at a feature level below 10, so revisions and \
                       fencing tokens of the lost cluster will be reused";
         log_event!(LogEvent::IndexesReused; detail);
     }

@@ -84,7 +84,7 @@ impl RunRules {
     #[inline(always)]
     pub(super) fn proposal<'a>(&'a mut self, kind: EntryKind, command: &'a [u8]) -> Proposal<'a> {
         let author = self.author.as_mut().ok().and_then(Option::as_mut);
-        let named = author.and_then(|author| author.attach_user(kind, command, self.feature_level));
+        let named = author.and_then(|author| author.attach_user(kind, command));
         let (kind, payload) = named.unwrap_or((kind, command));
         Proposal { kind, payload, executed_at: None }
     }
@@ -127,15 +127,20 @@ impl Driver {
         if !rules.has_capacity {
             self.check_capacity(command.bytes)?;
         }
-        let Driver { consensus, clients, replica, members, .. } = self;
         if required_level > rules.feature_level {
-            members.check_feature_level(consensus, replica, required_level)?;
+            self.check_feature_level(required_level)?;
         }
+        let Driver { consensus, clients, replica, .. } = self;
         if kind == EntryKind::PERMISSIONS {
             authorize_enabling(consensus, clients, replica, rules.client, command.bytes)?;
         }
         let needs_execution = replica.needs_execution(command.bytes);
         Ok(if needs_execution { Verdict::Execute } else { Verdict::Append(kind) })
+    }
+
+    /// Rejects a request whose entry or file needs a higher feature level than the cluster has.
+    pub fn check_feature_level(&self, required: u32) -> Result<(), RequestError> {
+        self.members.check_feature_level(&self.consensus, &self.replica, required)
     }
 
     #[inline(always)]

@@ -9,6 +9,7 @@ use raft_model::Time;
 use super::Driver;
 use super::capacity::{held_reply_bytes, reply_reserve_bytes};
 use super::consensus::{DriverOutput, earliest};
+use super::members::has_lowest_level;
 use super::status::PendingWork;
 
 /// The maximum number of apply steps per iteration. Each entry, transaction step, expired key and
@@ -117,10 +118,12 @@ impl Driver {
         ])
     }
 
-    /// Whether this node is the leader, and no executor job depends on the log's tail staying
-    /// unchanged.
+    /// Whether this node is the leader of a cluster that has the lowest feature level, and no
+    /// executor job depends on the log's tail staying unchanged.
     fn can_propose(&self) -> bool {
-        self.consensus.is_leader() && !self.execution.blocks_proposals()
+        self.consensus.is_leader()
+            && has_lowest_level(&self.consensus, &self.replica)
+            && !self.execution.blocks_proposals()
     }
 }
 
@@ -129,8 +132,7 @@ impl Driver {
     /// Proposes an entry that records the offset between log time and the wall clock, if one is
     /// pending.
     fn propose_clock_offset(&mut self) -> bool {
-        self.can_propose()
-            && self.log.propose_clock_offset(&mut self.consensus, self.replica.machine())
+        self.can_propose() && self.log.propose_clock_offset(&mut self.consensus)
     }
 
     fn write_log(&mut self) -> bool {

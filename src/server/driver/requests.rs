@@ -136,9 +136,8 @@ impl Driver {
         let new_members = new_members.members().to_vec();
         let token = members.register_change(waiter);
         access.track_membership_change(consensus, clients, replica, token, client, &new_members);
-        let state = replica.common_state();
-        let requester = clients.requester(client, state.permissions());
-        let author = requester.admin_name(state.feature_level()).map(str::to_owned);
+        let requester = clients.requester(client, replica.common_state().permissions());
+        let author = requester.user().map(str::to_owned);
         let members = new_members;
         consensus.handle(Input::ChangeMembership { token, expected_index, members, author });
     }
@@ -170,9 +169,7 @@ impl Driver {
                 access.record_gate_report(consensus.outbox(), clients, replica, client, records);
                 Vec::new()
             }
-            AdminRequest::Archive { report } => {
-                log.handle_archive_request(consensus, report.map(Into::into))
-            }
+            AdminRequest::Archive => log.handle_archive_request(consensus, None),
             AdminRequest::ArchiverReport(status) => {
                 log.handle_archive_request(consensus, Some(status))
             }

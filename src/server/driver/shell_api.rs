@@ -194,10 +194,6 @@ impl Driver {
         self.members.required_level(&self.replica)
     }
 
-    pub fn record_initial_feature_level(&mut self, level: u32) {
-        self.members.record_initial_level(level);
-    }
-
     /// The leader that this node follows, with the address from its hello.
     pub(crate) fn followed_leader(&self) -> Option<(NodeId, String)> {
         let leader = self.members.followed_leader()?.id;

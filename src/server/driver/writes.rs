@@ -15,6 +15,7 @@ use super::admission::{Command, RunRules, Verdict};
 use super::clients::RequestError;
 use super::consensus::{ClientId, RaftHandle, Waiter};
 use super::flow::{Lane, Load, Quota, Room, Run, WaitingWrite};
+use super::members::has_lowest_level;
 
 const ROOM_FOR_REJECTED_WRITES: Load = Load { bytes: 4 << 20, entries: u64::MAX };
 
@@ -231,6 +232,9 @@ impl Driver {
         // A write that will be rejected needs no room in the log, but may wait for the executor.
         if will_reject {
             return Room::new(ROOM_FOR_REJECTED_WRITES.saturating_sub(execution.queued_writes()));
+        }
+        if !has_lowest_level(consensus, replica) {
+            return Room::default();
         }
         // A long read on the executor must not hold up direct writes.
         flow.room(quota, execution.queued_writes(), lane == Lane::Direct && execution.is_running())

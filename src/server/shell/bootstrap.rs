@@ -80,13 +80,8 @@ impl<I: Io> Server<I> {
         else {
             unreachable!("only a node without a log stores a bootstrap entry")
         };
-        let feature_level =
-            state.bootstrapper.common_feature_level(&offer.bootstrap().configuration);
         let directory = state.directory.bootstrap(offer, epoch).map_err(storage_error_to_exit)?;
         self.start_serving(directory, is_bootstrapper)?;
-        if let NodePhase::Serving(serving) = &mut self.phase {
-            serving.driver.record_initial_feature_level(feature_level);
-        }
         // A previously used directory may be a copy from before the cluster was bootstrapped. So
         // the node stays out of quorums until its peers have had the chance to object.
         if !is_bootstrapper && self.handshaker.local_node().boot > Boot(1) {

@@ -129,6 +129,7 @@ impl<I: Io> Server<I> {
 
     /// Runs the first checks on an authenticated peer, for both inbound and outbound connections.
     fn check_peer(&mut self, id: ConnectionId, peer_info: &PeerInfo) -> Result<(), HandshakeError> {
+        self.handshaker.check_release(peer_info)?;
         self.check_machine_type(id)?;
         self.check_peer_identity(id, peer_info)
     }
@@ -207,10 +208,7 @@ impl<I: Io> Server<I> {
             max_feature_level: self.settings.ini.max_feature_level,
             join_request: self.join_policy.join_request(&self.phase, self.settings.config()),
             identity: self.identity_tags(recipient),
-            snapshot_window: self
-                .io
-                .negotiates_snapshot_window()
-                .then_some(self.settings.config().cluster.max_inflight_bytes),
+            snapshot_window: Some(self.settings.config().cluster.max_inflight_bytes),
             ..HelloTags::default()
         }
     }
@@ -326,6 +324,10 @@ impl<I: Io> Server<I> {
         reply: &HelloReply,
     ) -> Result<(), ExitReason> {
         self.dialer.on_reply(target, id);
+        if let Err(rejection) = self.handshaker.check_upgrade_path(reply) {
+            self.close_rejected_outbound(id, target, &rejection);
+            return Ok(());
+        }
         if self.stop_awaiting_non_member(target)
             && self.shares_history(id, &reply.party)
             && self.authenticator(id).authenticate_outbound(reply.party.member).is_ok()
@@ -357,18 +359,26 @@ impl<I: Io> Server<I> {
                 self.handle_rejected_peer(id, &reply.party, rejection.code);
                 self.on_empty_node_rejected(id, &reply.party, &mut rejection);
                 let shares_history = self.shares_history(id, &reply.party);
-                let HandshakeError { code, message, .. } = rejection;
-                let reason = format_outbound_rejection(code, &message);
-                self.close_with_level(rejection_log_level(code), id, &reason);
-                if self.phase.is_serving() {
-                    self.record_link_failure(target.node_id(), failure_kind(code), &message);
-                }
-                if shares_history && code != HelloRejection::AUTHENTICATION {
+                self.close_rejected_outbound(id, target, &rejection);
+                if shares_history && rejection.code != HelloRejection::AUTHENTICATION {
                     self.stop_if_superseded(&reply.party)?;
                 }
             }
         }
         Ok(())
+    }
+
+    fn close_rejected_outbound(
+        &mut self,
+        id: ConnectionId,
+        target: DialTarget,
+        HandshakeError { code, message, .. }: &HandshakeError,
+    ) {
+        let reason = format_outbound_rejection(*code, message);
+        self.close_with_level(rejection_log_level(*code), id, &reason);
+        if self.phase.is_serving() {
+            self.record_link_failure(target.node_id(), failure_kind(*code), message);
+        }
     }
 
     /// Checks a peer that has accepted this node's hello.
@@ -472,11 +482,9 @@ impl<I: Io> Server<I> {
         let PeerInfo { epoch, last: last_log_id, start, .. } = *peer_info;
         connection.stage =
             ConnectionStage::Peer { member, is_outbound, relation, epoch, last_log_id, start };
-        connection.max_feature_level = peer_info.features.highest;
         let max_memory = connection.reader.max_memory();
         let priority = connection.reader.priority();
-        let window =
-            connection.reader.snapshot_window().filter(|_| self.io.negotiates_snapshot_window());
+        let window = connection.reader.snapshot_window();
         let max_feature_level = connection.reader.max_feature_level();
         self.logger.log_peer_connected(member, connection.remote_addr, is_outbound);
         self.schedule_tls_upgrade(id);

@@ -138,7 +138,7 @@ impl<I: Io> Server<I> {
             address: node_config.map(|node| node.address().to_string()).unwrap_or_default(),
             join_only: matches!(mode, BootstrapMode::Join(_)),
             is_in_memory: config.cluster.storage_class == StorageClass::Memory,
-            feature_level: io.feature_level(),
+            feature_levels: io.feature_levels(),
         });
         let dialer = Dialer::new(io.random() as u64);
         let mut server = Server {

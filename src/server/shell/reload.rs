@@ -110,7 +110,7 @@ impl<I: Io> Server<I> {
         let local_node = self.handshaker.local_node();
         self.record_feature_levels(
             local_node.member,
-            local_node.feature_level,
+            local_node.feature_levels.highest,
             self.settings.ini.max_feature_level,
         );
     }
@@ -124,8 +124,9 @@ impl<I: Io> Server<I> {
         max_level: Option<u32>,
     ) {
         if let NodePhase::Bootstrapping(state) = &mut self.phase {
-            let allowed_level = max_level.unwrap_or(supported_level);
-            state.bootstrapper.record_feature_level(member, supported_level.min(allowed_level));
+            let lowest = self.handshaker.local_node().feature_levels.lowest;
+            let level = max_level.map_or(supported_level, |max| max.clamp(lowest, supported_level));
+            state.bootstrapper.record_feature_level(member, level);
         }
         self.notify_driver(DriverInput::MaxFeatureLevel { node: member.id, level: max_level });
     }

@@ -70,7 +70,7 @@ crate::messages! {
         10 lease: Option<LeaseQuery> [message, optional],
         /// A query for the ids of all leases, in place of a transaction or a compaction.
         11 lists_leases: bool [bool],
-        /// The gate's [`TxnLimit`], or 0 for the default. Older nodes ignore this field.
+        /// The gate's [`TxnLimit`], or 0 for the default.
         12 max_txn_ops: u32 [uint32],
         /// Whether this delete continues a partial one, and so needn't be atomic. Older nodes
         /// ignore this field.
@@ -108,7 +108,7 @@ crate::messages! {
         /// Whether the watches served by this poll are caught up. If so, the node ignores
         /// compactions, because a compaction between two polls must not cancel such watches.
         4 is_synced: bool [bool],
-        /// Whether the response should have `origins`. Release 0.10 and earlier ignore this.
+        /// Whether the response should have `origins`.
         5 with_origins: bool [bool],
     }
 

@@ -79,16 +79,6 @@ pub enum Action<'a> {
 }
 
 impl<'a> Action<'a> {
-    /// The minimum feature level at which all nodes can decode this action.
-    pub(super) const fn feature_level(&self) -> u32 {
-        match self {
-            Action::Get { .. } | Action::Change(_) => 0,
-            Action::Replace { .. } | Action::Nested(_) => 3,
-            Action::Attempt(_) => 4,
-            Action::PutWithSession { .. } | Action::DeleteRange { .. } => 5,
-        }
-    }
-
     /// The key that the action targets, or `None` for a range deletion or a nested transaction.
     #[doc(hidden)]
     pub const fn single_key(&self) -> Option<&'a [u8]> {

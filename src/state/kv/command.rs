@@ -70,24 +70,24 @@ pub enum Command<'a> {
 /// level](required_feature_level).
 ///
 /// `max_value_size` is the maximum size, in bytes, that this node accepts for a new value.
+#[inline]
 pub fn check_command(bytes: &[u8], max_value_size: u64) -> Result<(), InvalidCommandError> {
-    required_feature_level(bytes, max_value_size).map(|_| ())
+    check_size("the command", bytes.len(), MAX_COMMAND_BYTES as u64)?;
+    if let Some(put) = PlainPut::decode(bytes) {
+        return check_size("the value", put.value.len(), max_value_size);
+    }
+    let (_, requirements) = Command::decode_with_requirements(bytes)?;
+    check_size("the value", requirements.max_value_len, max_value_size)
 }
 
 /// Validates a command like [`check_command`], and returns the feature level that the cluster must
-/// reach before the command may be proposed. Members that don't support this level can't decode it.
+/// reach before the command may be proposed. It is 0 for a command that the lowest level has.
 #[inline]
 pub fn required_feature_level(
     bytes: &[u8],
     max_value_size: u64,
 ) -> Result<u32, InvalidCommandError> {
-    check_size("the command", bytes.len(), MAX_COMMAND_BYTES as u64)?;
-    if let Some(put) = PlainPut::decode(bytes) {
-        return check_size("the value", put.value.len(), max_value_size).map(|()| 0);
-    }
-    let (_, requirements) = Command::decode_with_requirements(bytes)?;
-    check_size("the value", requirements.max_value_len, max_value_size)?;
-    Ok(requirements.feature_level)
+    check_command(bytes, max_value_size).map(|()| 0)
 }
 
 /// Whether a command can set a value and thereby grow the state. Deletions, expiry changes and
@@ -164,8 +164,7 @@ impl<'a> Command<'a> {
         let mut requirements = CommandRequirements::default();
         // The commands that open and close sessions are common to all state machines.
         match Envelope::is_session_command(bytes).then(|| Envelope::decode(bytes)).transpose()? {
-            Some(envelope @ Envelope::Open { id, timeout, .. }) => {
-                requirements.feature_level = envelope.feature_level();
+            Some(Envelope::Open { id, timeout, .. }) => {
                 return Ok((Command::OpenSession { id, timeout }, requirements));
             }
             Some(Envelope::Close(id)) => return Ok((Command::CloseSession(id), requirements)),

@@ -106,17 +106,6 @@ impl<'a> Condition<'a> {
         Condition { key, sign: CompareOp::NotEqual, operand: Comparand::Version(0) }
     }
 
-    /// The minimum feature level at which all nodes can decode this condition.
-    pub(super) const fn feature_level(&self) -> u32 {
-        match self.operand {
-            Comparand::Range { .. } | Comparand::SessionOpened(_) => 5,
-            Comparand::State { .. } => 3,
-            Comparand::Number(_) => 2,
-            _ if matches!(self.sign, CompareOp::AtMost | CompareOp::AtLeast) => 2,
-            _ => 0,
-        }
-    }
-
     pub(super) fn encode(&self, out: &mut impl PutBytes) {
         out.put_long_bytes(self.key);
         out.put_u8(self.sign as u8);

@@ -52,9 +52,6 @@ const JOURNALED_DELETE: u8 = 11;
 const COMPACT: u8 = 12;
 const PATCH: u8 = 13;
 
-/// The minimum feature level for entries that contain [`Effect::Patch`].
-pub const PATCH_FEATURE_LEVEL: u32 = 8;
-
 /// The maximum encoded size of an entry's effects. The rest of the command is reserved for the
 /// session and a short response.
 pub const MAX_EFFECT_BYTES: usize = MAX_COMMAND_BYTES - (16 << 10);

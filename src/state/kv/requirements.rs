@@ -9,8 +9,6 @@ use super::operation::Operation;
 /// decoding to avoid a second pass over a transaction's actions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct CommandRequirements {
-    /// The minimum feature level at which all nodes can decode the command.
-    pub(super) feature_level: u32,
     /// The length of the longest new value.
     pub(super) max_value_len: usize,
     /// Whether the command can set a value. Other commands never grow the state significantly.
@@ -34,7 +32,6 @@ pub struct CommandRequirements {
 
 impl CommandRequirements {
     pub(super) fn add_condition(&mut self, condition: &Condition<'_>) {
-        self.feature_level = self.feature_level.max(condition.feature_level());
         if let Comparand::Range { keys, .. } = condition.operand {
             self.compared_range_keys += keys as usize;
         }
@@ -43,7 +40,6 @@ impl CommandRequirements {
     /// Adds the requirements of an action, without descending into a nested transaction.
     #[inline(always)]
     pub(super) fn add_action(&mut self, action: &Action<'_>) {
-        self.feature_level = self.feature_level.max(action.feature_level());
         self.max_value_len = self.max_value_len.max(action.value().map_or(0, <[u8]>::len));
         let is_increment = matches!(
             action,

@@ -2,6 +2,7 @@
 //! itself, not for a client. At a *checkpoint*, the replicas compare their state hashes. The
 //! *feature level* determines which commands the cluster's log may contain.
 
+use raft_model::feature_level::MIN_FEATURE_LEVEL;
 use raft_model::{ByteReader, ClockOffset, DecodeError, Index, PutBytes};
 
 use super::fields::read_bounded_u8;
@@ -33,24 +34,11 @@ pub const FEATURE_LEVEL: u32 = 13;
 /// level names this version when it stops.
 pub const FEATURE_LEVEL_SINCE: &str = "0.13.0";
 
-/// Returns the first version that supports `level`, which must be from 1 to [`FEATURE_LEVEL`].
+/// Returns the first version that runs a cluster at `level`, which is at most [`FEATURE_LEVEL`].
 pub const fn min_version_for_level(level: u32) -> &'static str {
-    const VERSION_BY_LEVEL: [&str; FEATURE_LEVEL as usize] = [
-        "0.1.0",
-        "0.2.0",
-        "0.3.0",
-        "0.3.0",
-        "0.4.0",
-        "0.5.0",
-        "0.6.0",
-        "0.7.0",
-        "0.8.0",
-        "0.9.0",
-        "0.10.0",
-        "0.12.0",
-        FEATURE_LEVEL_SINCE,
-    ];
-    VERSION_BY_LEVEL[level as usize - 1]
+    const VERSION_BY_LEVEL: [&str; (FEATURE_LEVEL - MIN_FEATURE_LEVEL + 1) as usize] =
+        [FEATURE_LEVEL_SINCE];
+    VERSION_BY_LEVEL[level.saturating_sub(MIN_FEATURE_LEVEL) as usize]
 }
 
 /// The maximum length of a version string, in bytes.

@@ -18,7 +18,7 @@ use raft_model::{ByteReader, DecodeError, LogTime, PutBytes};
 
 use super::custom::CUSTOM_TAG;
 use super::fields::{put_timeout, read_bounded_timeout, read_seq, read_session_name};
-use super::sessions::{NONCE_FEATURE_LEVEL, feature_level_for_timeout, max_session_timeout};
+use super::sessions::max_session_timeout;
 use super::users::read_name;
 
 /// The values of the flags byte, which follows a command's tag.
@@ -160,15 +160,6 @@ impl<'a> Envelope<'a> {
         };
         reader.finish()?;
         Ok(envelope)
-    }
-
-    /// The feature level required for all nodes to decode this envelope.
-    pub fn feature_level(&self) -> u32 {
-        match self {
-            Envelope::Open { nonce: Some(_), .. } => NONCE_FEATURE_LEVEL,
-            Envelope::Open { timeout, .. } => feature_level_for_timeout(*timeout),
-            Envelope::Command(_) | Envelope::Close(_) => 0,
-        }
     }
 
     /// The name of the session that the command belongs to, opens or closes.

@@ -16,10 +16,6 @@ const FORMAT_VERSION: u8 = 1;
 
 const ENCODED_LEN: usize = 21;
 
-/// The lowest feature level that a bootstrap entry can record. Older versions can't decode a
-/// bootstrap entry that has a feature level.
-const MIN_BOOTSTRAP_FEATURE_LEVEL: u32 = 6;
-
 pub(crate) const MIN_SESSION_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) const MAX_SESSION_TIMEOUT: Duration = Duration::from_secs(366 * 24 * 3600);
 const MAX_SESSIONS: u32 = 1 << 20;
@@ -102,12 +98,10 @@ impl Settings {
     }
 
     /// Appends the feature level that all initial members support to the encoded settings of a
-    /// bootstrap entry, if all of them can read it there.
+    /// bootstrap entry.
     #[doc(hidden)]
     pub fn append_feature_level(encoded: &mut Vec<u8>, level: u32) {
-        if level >= MIN_BOOTSTRAP_FEATURE_LEVEL {
-            encoded.put_u32_le(level);
-        }
+        encoded.put_u32_le(level);
     }
 
     /// Decodes the settings of a bootstrap entry and, if recorded, the feature level that all

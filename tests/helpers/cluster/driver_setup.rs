@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use raft_consensus::{Config, Raft};
 use raft_kv_server::KV_STORE;
+use raft_model::feature_level::MIN_FEATURE_LEVEL;
 use raft_model::{
     Bootstrap, BootstrapEntry, ClusterId, Configuration, Epoch, Incarnation, LogTime, Member,
     MemberInfo, MemberRole, NodeId, Time,
@@ -16,6 +17,7 @@ use raft_storage::{
     SyncMode,
 };
 use raft_wire::StorageKind;
+use raft_wire::VersionRange;
 
 /// Snapshots are only taken on request.
 pub const MANUAL_SNAPSHOTS: SnapshotPolicy = SnapshotPolicy {
@@ -58,26 +60,29 @@ pub fn open_options(node_id: u16, segment_bytes: u64) -> OpenOptions {
 /// Opens the data directory of a single-node cluster that has no snapshot.
 pub fn open_storage<D: Disk>(disk: D, path: &Path, options: OpenOptions) -> RecoveredStorage<D> {
     let mut new_sink = || -> Box<dyn SnapshotSink> { unreachable!("there is no snapshot") };
-    ensure_bootstrapped(StorageDirectory::open(disk, path, options, &mut new_sink), 1)
+    ensure_bootstrapped(StorageDirectory::open(disk, path, options, &mut new_sink), 1, 0)
 }
 
 /// Returns the opened storage. An empty directory first gets the bootstrap entry of a cluster of
-/// `node_count` voters.
+/// `node_count` voters, all of which support `initial_level`.
 pub fn ensure_bootstrapped<D: Disk>(
     open_result: Result<OpenOutcome<D>, StorageError>,
     node_count: u16,
+    initial_level: u32,
 ) -> RecoveredStorage<D> {
     let empty_dir = match open_result.expect("failed to open the data directory") {
         OpenOutcome::Empty(empty_dir) => empty_dir,
         OpenOutcome::Recovered(recovered) => return *recovered,
     };
+    let mut settings = Settings::default().encode();
+    Settings::append_feature_level(&mut settings, initial_level);
     let bootstrap = Bootstrap {
         cluster: ClusterId(7),
         epoch: Epoch(1),
         founder: id(1),
         name: "raft".to_owned(),
         configuration: Configuration::new((1..=node_count).map(voter).collect()),
-        settings: Settings::default().encode(),
+        settings,
         restored: None,
     };
     let entry = BootstrapEntry::make(bootstrap, LogTime(1_000_000_000));
@@ -101,7 +106,7 @@ pub fn setup<D: Disk>(
         label: node_id.to_string(),
         address: voter(node_id).address,
         version: "0".to_owned(),
-        feature_level: FEATURE_LEVEL,
+        feature_levels: VersionRange { lowest: MIN_FEATURE_LEVEL, highest: FEATURE_LEVEL },
         boot: storage.initial_state.boot,
         cluster_name: "raft".to_owned(),
         cluster: storage.cluster,

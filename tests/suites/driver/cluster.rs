@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use raft_consensus::{Config, RoleKind};
 use raft_kv_server::{KV_STORE, kv_state_machine};
+use raft_model::feature_level::MIN_FEATURE_LEVEL;
 use raft_model::{Batch, Boot, Index, Member, Message, PeerMatch, SnapshotId, Time};
 use raft_server::data::directory::{retained_snapshots, snapshot_state_or_empty};
 use raft_server::driver::{
@@ -52,6 +53,10 @@ pub(super) struct ClusterSpec {
     pub(super) segment_bytes: u64,
     pub(super) snapshot_policy: SnapshotPolicy,
     pub(super) lease_reads: bool,
+    /// The lowest feature level at which the nodes run a cluster.
+    pub(super) lowest_level: u32,
+    /// The feature level in the bootstrap entry.
+    pub(super) initial_level: u32,
     /// The memory limit of each node.
     pub(super) max_memory: Option<u64>,
     /// The storage kind that the nodes report. Their disks are always in memory.
@@ -76,6 +81,8 @@ impl Default for ClusterSpec {
             segment_bytes: 1 << 20,
             snapshot_policy: MANUAL_SNAPSHOTS,
             lease_reads: false,
+            lowest_level: MIN_FEATURE_LEVEL,
+            initial_level: 0,
             max_memory: None,
             storage: StorageKind::Memory,
         }
@@ -190,13 +197,13 @@ impl Cluster {
 
     /// Starts a node from its disk and connects it to the running nodes.
     pub(super) fn start(&mut self, node_id: u16) {
-        let ClusterSpec { machine_type, segment_bytes, node_count, .. } = self.spec;
+        let ClusterSpec { machine_type, segment_bytes, node_count, initial_level, .. } = self.spec;
         let (disk, path) = (self.disks[&node_id].clone(), Path::new("/data"));
         let options = driver_setup::open_options(node_id, segment_bytes);
         let open_result = StorageDirectory::open(disk, path, options, &mut || {
             SnapshotLoader::sink(&machine_type())
         });
-        let recovered = driver_setup::ensure_bootstrapped(open_result, node_count);
+        let recovered = driver_setup::ensure_bootstrapped(open_result, node_count, initial_level);
         let boot = recovered.initial_state.boot;
         let node = self.build_node(node_id, recovered);
         self.nodes.insert(node_id, node);
@@ -223,6 +230,7 @@ impl Cluster {
         let seed =
             self.spec.seed.wrapping_mul(31) + u64::from(node_id) + recovered.initial_state.boot.0;
         let mut setup = driver_setup::setup(&recovered, config, self.now, seed);
+        setup.metadata.feature_levels.lowest = self.spec.lowest_level;
         setup.metadata.storage = self.spec.storage;
         setup.limits.max_value_bytes = self.spec.max_value_bytes;
         setup.limits.max_memory = self.spec.max_memory;

@@ -127,9 +127,7 @@ pub(super) struct EtcdClient {
 
 impl EtcdClient {
     pub(super) fn new((mut cluster, node_id): (Cluster, u16)) -> EtcdClient {
-        cluster.run_until("etcd is supported", |cluster| {
-            cluster.feature_level(node_id) >= etcd::MIN_FEATURE_LEVEL
-        });
+        cluster.run_until("etcd is supported", |cluster| cluster.feature_level(node_id) > 0);
         EtcdClient { cluster, node_id, client: CLIENT }
     }
 

@@ -15,6 +15,7 @@ mod etcd;
 mod etcd_leases;
 mod execution;
 mod expired_keys;
+mod feature_levels;
 mod heavy_entries;
 mod large_replies;
 mod leadership_transfer;

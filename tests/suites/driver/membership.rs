@@ -3,11 +3,10 @@
 
 use raft_model::{Boot, Configuration, Incarnation, Index, Member, MemberInfo, MemberRole};
 use raft_server::driver::DriverInput;
-use raft_state::kv::{Action, FEATURE_LEVEL, TransactionBuilder};
+use raft_state::kv::FEATURE_LEVEL;
 use raft_wire::{ReplyBody, RequestBody};
 
 use super::cluster::{Cluster, ClusterSpec, member, voter};
-use super::permissions::transaction;
 
 /// A request that makes exactly these nodes the voters. `expected_index` is the index of the
 /// configuration to replace.
@@ -22,7 +21,7 @@ fn member_ids(cluster: &Cluster, node_id: u16) -> Vec<u16> {
 }
 
 #[track_caller]
-fn wait_for_members(cluster: &mut Cluster, node_id: u16, expected: &[u16]) {
+pub(super) fn wait_for_members(cluster: &mut Cluster, node_id: u16, expected: &[u16]) {
     cluster.run_until("the membership change is complete", |cluster| {
         let status = cluster.nodes[&node_id].driver.raft().status();
         status.membership_change.is_none() && member_ids(cluster, node_id) == expected
@@ -131,26 +130,6 @@ fn diskless_node_replaces_its_old_incarnation_on_return() {
 }
 
 #[test]
-fn feature_level_rises_only_when_learners_support_it() {
-    let mut cluster = Cluster::new(ClusterSpec::default());
-    cluster.kill(3);
-    let leader = cluster.wait_for_leader();
-    cluster.run_ms(20);
-    let learner = MemberInfo { standing: MemberRole::Learner, ..voter(3) };
-    let members = Configuration::new(vec![voter(1), voter(2), learner]);
-    cluster.call(leader, RequestBody::ChangeMembers { expected: Index(1), members });
-    wait_for_members(&mut cluster, leader, &[1, 2, 3]);
-    cluster.run_ms(5000);
-    assert_eq!(
-        cluster.feature_level(leader),
-        0,
-        "the leader doesn't know yet what the learner supports"
-    );
-    cluster.start(3);
-    cluster.run_until("the level is raised", |cluster| cluster.feature_level(leader) > 0);
-}
-
-#[test]
 fn advertised_memory_limit_applies_once_node_is_a_member() {
     let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
     let (peer, boot, address) = (member(4), Boot(1), "host4:3111".to_owned());
@@ -165,52 +144,4 @@ fn advertised_memory_limit_applies_once_node_is_a_member() {
     cluster.call(leader, RequestBody::ChangeMembers { expected: Index(1), members });
     // A full memory has the same rejection code as a full disk.
     assert_eq!(cluster.write(leader, "other", "v"), "disk_full");
-}
-
-#[test]
-fn new_command_is_rejected_until_older_member_is_upgraded() {
-    let mut cluster = Cluster::new(ClusterSpec::default());
-    cluster.kill(3);
-    let leader = cluster.wait_for_leader();
-    let follower = 3 - leader;
-    let (peer, boot, address) = (member(3), Boot(1), "host3:3111".to_owned());
-    let (max_feature_level, max_memory) = (2, None);
-    let input = DriverInput::PeerConnected { peer, boot, address, max_feature_level, max_memory };
-    cluster.handle(leader, input);
-    cluster.run_ms(5000);
-    let mut builder = TransactionBuilder::default();
-    builder.then_do(&Action::Replace { key: b"stock", value: b"10" });
-    assert_eq!(cluster.feature_level(leader), 2, "the highest level that all members support");
-    let last_log_id = cluster.node(leader).driver.raft().last_log_id();
-    assert_eq!(cluster.request(leader, transaction(&builder)), "unsupported");
-    assert_eq!(cluster.request(follower, transaction(&builder)), "not_leader");
-    assert_eq!(
-        cluster.node(leader).driver.raft().last_log_id(),
-        last_log_id,
-        "the command must not reach the log"
-    );
-    cluster.handle(leader, DriverInput::PeerDisconnected(peer));
-    assert_eq!(
-        cluster.request(leader, transaction(&builder)),
-        "unsupported",
-        "a disconnected member may run any version"
-    );
-    cluster.start(3);
-    cluster.wait_for_upgrade(leader);
-    assert_eq!(cluster.request(leader, transaction(&builder)), "done");
-    cluster.converge();
-}
-
-#[test]
-fn cluster_starts_at_feature_level_of_initial_members_even_if_one_is_down() {
-    for level in [FEATURE_LEVEL - 1, FEATURE_LEVEL] {
-        let mut cluster = Cluster::new(ClusterSpec::default());
-        cluster.kill(3);
-        cluster.nodes.values_mut().for_each(|node| node.driver.record_initial_feature_level(level));
-        let leader = cluster.wait_for_leader();
-        cluster.run_ms(20);
-        assert_eq!(cluster.feature_level(leader), level);
-        cluster.run_ms(5000);
-        assert_eq!(cluster.feature_level(leader), level, "the level must not rise further");
-    }
 }

@@ -233,8 +233,8 @@ fn doc_name(request: &RequestBody) -> &'static str {
                 AdminRequest::LogLevels { .. } => "log-level SPEC",
                 AdminRequest::CheckPermission(_) => "--dry-run",
                 AdminRequest::AuditReport(_) => "a gate's report of refusals",
-                AdminRequest::Archive { report: None } => "health",
-                AdminRequest::Archive { .. } | AdminRequest::ArchiverReport(_) => "backup follow",
+                AdminRequest::Archive => "health",
+                AdminRequest::ArchiverReport(_) => "backup follow",
                 AdminRequest::Clients => "top",
                 AdminRequest::ObservedAddresses
                 | AdminRequest::PeerState
@@ -335,8 +335,7 @@ fn example_requests() -> Vec<RequestBody> {
         AdminRequest::LogLevels { set: Some(String::new()) },
         AdminRequest::CheckPermission(IntendedAction::Transfer),
         AdminRequest::AuditReport(Vec::new()),
-        AdminRequest::Archive { report: None },
-        AdminRequest::Archive { report: Some(Default::default()) },
+        AdminRequest::Archive,
         AdminRequest::ArchiverReport(Default::default()),
     ];
     requests.extend(admin_requests.map(|admin_request| RequestBody::Read {

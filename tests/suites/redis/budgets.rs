@@ -8,7 +8,6 @@ use raft_commands::redis::{
 use raft_model::{LogId, Term};
 
 use crate::differential::{RedisHarness, new_store};
-use crate::formats::store_at_feature_level_7;
 use crate::keys::{error_text, run_command};
 
 const TOO_MANY_CHANGES_ERROR: &str = "ERR the command makes too many changes; nothing was done";
@@ -93,11 +92,10 @@ fn count_full_value_entries(store: &mut LocalExecutor, line: &'static str) -> us
 }
 
 #[test]
-fn small_string_update_is_usually_logged_as_patch_since_feature_level_8() {
-    let (mut store, mut level_7_store) = (new_store(), store_at_feature_level_7());
+fn small_string_update_is_usually_logged_as_patch() {
+    let mut store = new_store();
     for line in ["APPEND k a", "SETRANGE k 5 a", "SETBIT k 99999 1", "BITFIELD k SET u9 77 1"] {
         assert!((1..30).contains(&count_full_value_entries(&mut store, line)), "{line}");
-        assert_eq!(count_full_value_entries(&mut level_7_store, line), 640, "{line}");
     }
 }
 

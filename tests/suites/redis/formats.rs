@@ -30,8 +30,8 @@ fn vector(name: &str) -> Bytes {
     bytes
 }
 
-/// Returns an empty store that is limited to the log formats of version 0.6.
-pub(crate) fn store_at_feature_level_7() -> LocalExecutor {
+/// Returns an empty store at the level of the vectors.
+fn store_at_feature_level_7() -> LocalExecutor {
     let (mut store, mut payload) = (LocalExecutor::new(Box::new(())), Vec::new());
     store.machine = Machine::new();
     FeatureLevel { level: 7, version: "0.6.0" }.encode(&mut payload);

@@ -8,8 +8,8 @@ use crate::{assert_no_violations, collect_rust_files, repo_root};
 
 /// Code fragments, each with the prerequisite that a test containing it must declare.
 const PREREQUISITES: &[(&str, &str)] = &[
-    ("ReleaseCheckout::", "the git history"),
-    ("ReleaseCheckout::built(", "--full"),
+    ("PreviousRelease::unpacked", "the git history"),
+    ("PreviousRelease::built", "the git history"),
     ("build_release_binaries(", "--full"),
     ("TestRepo::new", "git"),
     ("TestVolume::mount", "root"),

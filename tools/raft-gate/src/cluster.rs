@@ -1,31 +1,26 @@
-//! The gate's view of the cluster as a whole. All threads share one [`ClusterInfo`]. It includes
-//! the feature level.
+//! The gate's view of the cluster as a whole. All threads share one [`ClusterInfo`].
 //!
 //! - [`prober`] keeps this view and the [`health`] up to date. It also warns about data loss
 //!   ([`data_loss`]) and about anonymous clients with admin permissions ([`anonymous_admin`]).
-//! - [`compatibility`] gives clients an upgrade hint if the cluster is too old for this gate.
 //! - [`announcer`] registers the gate with the leader, for Redis Sentinel.
 //! - [`sessions`] closes the gate's sessions at shutdown.
 
 mod announcer;
 mod anonymous_admin;
-mod compatibility;
 mod data_loss;
 mod health;
 mod prober;
 mod sessions;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
-use std::time::Duration;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use raft_model::{Configuration, MemberRole};
-use raft_wire::{StatusReply, StatusRole};
+use raft_wire::StatusReply;
 
 pub(crate) use self::announcer::{
     ANNOUNCE_INTERVAL, AnnouncerHandle, RosterUpdate, spawn_announcer,
 };
-pub(crate) use self::compatibility::{ETCD_LEVEL, REDIS_LEVEL, UPGRADE_HINT};
 pub(crate) use self::health::{ClusterHealth, HealthError};
 pub(crate) use self::prober::spawn_prober;
 pub(crate) use self::sessions::close_sessions;
@@ -34,22 +29,13 @@ pub(crate) use self::sessions::close_sessions;
 /// connections fairly, so small writes and renewals stay quick when large ones overload it.
 pub(crate) const MAX_SMALL_WRITE_BYTES: usize = 1 << 10;
 
-/// How long the leader of a new cluster may take to propose the first feature level.
-const INITIAL_LEVEL_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// The placeholder for the cluster id until a node has reported it.
 const UNKNOWN_ID: u64 = 0;
 
-/// The cluster's health, feature level, id and quorum size, as last reported by the nodes.
+/// The cluster's health, id and quorum size, as last reported by the nodes.
 #[derive(Debug, Default)]
 pub(crate) struct ClusterInfo {
     pub(crate) health: Arc<ClusterHealth>,
-    /// The feature level that this gate's requests need.
-    required_level: u32,
-    /// The highest feature level that a node has reported.
-    level: AtomicU32,
-    /// Whether a leader has reported the level.
-    is_level_known: AtomicBool,
     /// The first 63 bits of the cluster's id, or [`UNKNOWN_ID`].
     id: AtomicU64,
     /// The number of voters in a majority, or 0 until a leader has reported the membership.
@@ -57,46 +43,14 @@ pub(crate) struct ClusterInfo {
 }
 
 impl ClusterInfo {
-    pub(crate) fn new(required_level: u32) -> ClusterInfo {
-        ClusterInfo { required_level, ..ClusterInfo::default() }
-    }
-
-    /// Creates the view of a cluster whose feature level is already known.
-    pub(crate) fn with_known_level(required_level: u32, level: u32) -> ClusterInfo {
-        ClusterInfo {
-            level: level.into(),
-            is_level_known: true.into(),
-            ..ClusterInfo::new(required_level)
-        }
-    }
-
     /// The first 63 bits of the cluster id, or 0 until a node has reported it.
     pub(crate) fn id(&self) -> u64 {
         self.id.load(Ordering::Relaxed)
     }
 
-    /// Whether a node has reported this feature level, or a higher one.
-    pub(crate) fn has_level(&self, level: u32) -> bool {
-        self.level() >= level
-    }
-
-    fn level(&self) -> u32 {
-        self.level.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn is_level_known(&self) -> bool {
-        self.is_level_known.load(Ordering::Acquire)
-    }
-
-    /// Updates the cluster id and the feature level from the status of a node that has just served
-    /// a read as the leader.
-    pub(crate) fn update_id_and_level(&self, status: &StatusReply) {
+    /// Updates the cluster id from the status of a node that has just served a read as the leader.
+    fn update_id(&self, status: &StatusReply) {
         self.id.store(truncated_cluster_id(status), Ordering::Relaxed);
-        // The level never decreases, but a node reports a lower one until it has applied its log.
-        self.level.fetch_max(status.feature_level, Ordering::Relaxed);
-        if status.feature_level > 0 || is_stuck_at_level_zero(status) {
-            self.is_level_known.store(true, Ordering::Release);
-        }
     }
 
     /// How many nodes sync a write before it is acknowledged, if that is known.
@@ -124,15 +78,6 @@ fn min_quorum_size(configuration: &Configuration) -> usize {
     let voter_count = count_voters(MemberRole::votes_in_outgoing)
         .min(count_voters(MemberRole::votes_in_incoming));
     voter_count / 2 + 1
-}
-
-/// Whether a cluster at level 0 is stuck there rather than just new. Before version 0.5, an absent
-/// member keeps the cluster at level 0.
-fn is_stuck_at_level_zero(status: &StatusReply) -> bool {
-    let has_timed_out =
-        status.role == StatusRole::Leader && status.role_for >= INITIAL_LEVEL_TIMEOUT;
-    // An entry that isn't applied yet might raise the level.
-    has_timed_out && status.applied == status.last
 }
 
 /// The first 63 of the 128 bits of the cluster's id, which also fit into an `i64`.

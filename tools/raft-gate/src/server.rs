@@ -154,7 +154,7 @@ impl<I: Io> EventLoop<I> {
         self.read_clients(now);
         self.dispatch_work(now);
         self.write_clients(now);
-        let io = IoContext { system: &self.io, cluster: &self.cluster, now: now.time };
+        let io = IoContext { system: &self.io, now: now.time };
         self.links.write(&mut self.gate, &io);
     }
 
@@ -222,7 +222,7 @@ impl<I: Io> EventLoop<I> {
         now: ClockReading,
         action: impl FnOnce(&mut Upstream<I>, &IoContext<'_, I>) -> Option<CompletedWork>,
     ) {
-        let io = IoContext { system: &self.io, cluster: &self.cluster, now: now.time };
+        let io = IoContext { system: &self.io, now: now.time };
         let upstream = self.upstreams.get_mut(index);
         upstream.withdraw_abandoned_attempts(&mut self.gate, now.time);
         let completed = action(upstream, &io);
@@ -243,11 +243,7 @@ impl<I: Io> EventLoop<I> {
         }
         let Some((work, result)) = completed else { return };
         self.upstreams.on_work_finished(index, result.is_ok());
-        self.gate.handle_response(
-            work,
-            result.map_err(|error| self.cluster.add_upgrade_hint(error)),
-            now,
-        );
+        self.gate.handle_response(work, result, now);
         // Another response may follow in this iteration.
         self.schedule_woken_clients();
     }

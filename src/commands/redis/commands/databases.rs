@@ -16,7 +16,6 @@ use crate::redis::expiry::Ttl;
 use crate::redis::key_list::KeyList;
 use crate::redis::keyspace::Keyspace;
 use crate::redis::notifications::{NotificationFlags, SETTING_KEY};
-use crate::redis::report::REPORTS_LEVEL;
 use crate::redis::scan_progress::{MAX_PAGE_KEYS, ScanProgress};
 use crate::redis::table::{CommandSpec, NO_KEYS, read, write};
 use crate::redis::{ArgError, Args, DATABASE_COUNT, Database, Reply};
@@ -226,11 +225,6 @@ fn raft_admin(keyspace: &mut Keyspace<'_>, _: &mut Args<'_>) -> Result {
 ///
 /// Replies with the value of `notify-keyspace-events`. An admin can also set it.
 fn raft_notifications(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
-    // An older node that wins the next election would drop notifications, so reply as that node
-    // would.
-    if keyspace.feature_level < REPORTS_LEVEL {
-        return Err(CommandError::generic("unknown command 'raft.notifications'"));
-    }
     if let Some(letters) = args.remaining().first() {
         let flags = NotificationFlags::parse(letters).map_err(CommandError::generic)?;
         if !keyspace.is_admin() {
@@ -251,8 +245,7 @@ fn raft_notifications(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Resul
 /// Replies with the store size, the number of keys with a TTL, and the number of keys in each
 /// database. A database that the user is not allowed to read is reported as empty.
 ///
-/// `used_memory` and `maxmemory` follow in a nested array, because older gates would interpret any
-/// further integer as the key count of another database.
+/// `used_memory` and `maxmemory` follow in a nested array, which sets them apart from the key counts.
 fn raft_keyspace(keyspace: &mut Keyspace<'_>, _: &mut Args<'_>) -> Result {
     let store = keyspace.store();
     // Hidden keys have expired, but are still stored.

@@ -1,9 +1,10 @@
 //! The key definitions of the `[Cluster]` section.
 
-use std::num::NonZeroU32;
 use std::time::Duration;
 
 use raft_model::MAX_ENTRY_BYTES;
+
+use raft_model::feature_level::{MIN_FEATURE_LEVEL, UPGRADE_ADVICE};
 
 use super::{GIB, HOUR, IniSettings, KIB, MIB, MINUTE, millis};
 use crate::config::keys::{KeyDefault, KeySpec, ValueKind};
@@ -81,11 +82,13 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<IniSettings>] = &[
         name: "MaxFeatureLevel",
         default: KeyDefault::Absent("no limit"),
         kind: ValueKind::Text {
-            allowed: "a whole number from 1",
+            allowed: "a whole number from 13",
             store: |ini, text| {
-                let level: NonZeroU32 =
-                    text.parse().map_err(|_| "must be a whole number from 1")?;
-                ini.max_feature_level = Some(level.get());
+                let level = text.parse().map_err(|_| "must be a whole number from 13")?;
+                if level < MIN_FEATURE_LEVEL {
+                    return Err(format!("must be at least {MIN_FEATURE_LEVEL}. {UPGRADE_ADVICE}"));
+                }
+                ini.max_feature_level = Some(level);
                 Ok(())
             },
             format: |ini| ini.max_feature_level.map(|level| level.to_string()),

@@ -84,7 +84,7 @@ RecentBytes = 128MiB
 NodeCount = 3
 AutoJoin = on
 FormCluster = off
-MaxFeatureLevel = 9
+MaxFeatureLevel = 13
 MaxArchiveAge = 5m
 [Storage]
 SegmentSize = 16MiB
@@ -292,7 +292,7 @@ fn reload_takes_the_reloadable_keys_and_reports_changes_of_the_others() {
         load(&text).unwrap().node_settings(id)
     };
     let reloadable = "Priority = 3\n[Cluster]\nAutoJoin = on\nMaxArchiveAge = off\n\
-        MaxFeatureLevel = 1\nShutdownTimeout = 1s\n[Storage]\nMaxMemory = 1GiB\n\
+        MaxFeatureLevel = 14\nShutdownTimeout = 1s\n[Storage]\nMaxMemory = 1GiB\n\
         [Client]\nMaxConnections = 1\nMaxScriptTime = 1s\n[Tls]\nMode = allow";
     let in_force = "the new limits for clients, AutoJoin, MaxArchiveAge, MaxFeatureLevel, \
         MaxMemory, Priority, ShutdownTimeout and addresses are in force";

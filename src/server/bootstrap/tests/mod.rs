@@ -375,18 +375,14 @@ fn missing_votes_are_reported_when_vacancies_prevent_an_election() {
 }
 
 #[test]
-fn bootstrap_records_feature_level_only_if_all_members_can_read_it() {
-    // The plan's settings are `[7]`. From level 6 on, the level is appended as a little-endian u32.
-    for (node3_level, expected_settings) in [(5, &[7][..]), (6, &[7, 6, 0, 0, 0])] {
-        let mut bootstrapper = bootstrapper(1, 3, false);
-        for (node_id, level) in [(1, 7), (2, 7), (3, node3_level)] {
-            bootstrapper.record_feature_level(member(node_id), level);
-        }
-        bootstrapper.on_connected(member(2), false, Time::ZERO);
-        bootstrapper.on_connected(member(3), false, Time::ZERO);
-        let bootstrap = try_bootstrap_at(&bootstrapper, 0).expect("all nodes are up");
-        assert_eq!(bootstrap.settings, expected_settings);
-        bootstrapper.on_unavailable(id(3), "lost".to_owned(), Time::ZERO);
-        assert_eq!(bootstrapper.common_feature_level(&bootstrap.configuration), node3_level);
+fn bootstrap_records_feature_level_that_all_members_support() {
+    let mut bootstrapper = bootstrapper(1, 3, false);
+    for (node_id, level) in [(1, 15), (2, 15), (3, 14)] {
+        bootstrapper.record_feature_level(member(node_id), level);
     }
+    bootstrapper.on_connected(member(2), false, Time::ZERO);
+    bootstrapper.on_connected(member(3), false, Time::ZERO);
+    let bootstrap = try_bootstrap_at(&bootstrapper, 0).expect("all nodes are up");
+    // The plan's settings are `[7]`, and the level follows as a little-endian u32.
+    assert_eq!(bootstrap.settings, [7, 14, 0, 0, 0]);
 }

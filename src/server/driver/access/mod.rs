@@ -15,7 +15,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raft_model::events::HealthCode;
 use raft_model::{Batch, EntryKind, Index, PermissionEntries};
-use raft_state::machine::users::{PermissionChange, Permissions, SESSION_OWNERS_FEATURE_LEVEL};
+use raft_state::machine::users::{PermissionChange, Permissions};
 use raft_wire::{Consistency, IntendedAction, RequestBody};
 
 use self::audit::AuditState;
@@ -137,15 +137,8 @@ impl AccessControl {
         if !self.is_enforced(consensus, replica, &ANY_WRITE)? {
             return Ok(None);
         }
-        let state = replica.common_state();
-        let names_user = state.feature_level() >= SESSION_OWNERS_FEATURE_LEVEL;
-        // Unapplied entries from earlier leaders may still raise the feature level, and open
-        // sessions that have owners.
-        let term = consensus.raft().leadership_term();
-        if !names_user && term.is_some_and(|term| term != state.applied().term) {
-            return Err(RequestError::PermissionsChanging);
-        }
-        Ok(Some(RunAuthor::new(clients.requester(client, state.permissions()), names_user)))
+        let permissions = replica.common_state().permissions();
+        Ok(Some(RunAuthor::new(clients.requester(client, permissions))))
     }
 
     /// Whether a request of this kind needs permission here. Fails if that can't be decided now.

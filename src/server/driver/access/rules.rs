@@ -114,11 +114,11 @@ fn authorize_query(
             AdminRequest::LogLevels { .. } => {
                 authorize_intent(requester, &IntendedAction::SetLogLevels, machine)
             }
-            AdminRequest::Archive { report: None }
+            AdminRequest::Archive
             | AdminRequest::ObservedAddresses
             | AdminRequest::PeerState
             | AdminRequest::DataAge => Ok(()),
-            AdminRequest::Archive { .. } | AdminRequest::ArchiverReport(_) => {
+            AdminRequest::ArchiverReport(_) => {
                 requester.require_privilege(Privilege::Backup, "report a backup")
             }
             // A gate whose clients must log in needn't be a user itself. The audit events name the

@@ -16,8 +16,6 @@ use crate::driver::service::MachineService;
 #[derive(Debug)]
 pub(crate) struct RunAuthor {
     requester: Arc<Requester>,
-    /// Whether the feature level allows entries to name their user.
-    names_user: bool,
     /// The session of the last permitted command, which is empty if it had none. `None` if the
     /// command wasn't one for the state machine.
     session: Option<Vec<u8>>,
@@ -27,13 +25,13 @@ pub(crate) struct RunAuthor {
 }
 
 impl RunAuthor {
-    pub(super) const fn new(requester: Arc<Requester>, names_user: bool) -> RunAuthor {
-        RunAuthor { requester, names_user, session: None, payload: Vec::new(), prefix_len: 0 }
+    pub(super) const fn new(requester: Arc<Requester>) -> RunAuthor {
+        RunAuthor { requester, session: None, payload: Vec::new(), prefix_len: 0 }
     }
 
     /// The user that the entries name.
     pub(crate) fn user(&self) -> Option<&str> {
-        self.requester.user().filter(|_| self.names_user)
+        self.requester.user()
     }
 
     /// Checks whether the user may send a command. `session` is as in the field of that name.
@@ -48,7 +46,7 @@ impl RunAuthor {
             return machine.authorize_command(&self.requester, command).map_err(to_request_error);
         }
         authorize_command(&self.requester, command, machine).map_err(to_request_error)?;
-        let sender = self.requester.attach_user(command).filter(|_| self.names_user);
+        let sender = self.requester.attach_user(command);
         let prefix = sender.map(|it| UserCommand::new(it.user, &[], it.opens_shared).encode());
         self.payload = prefix.unwrap_or_default();
         self.prefix_len = self.payload.len();
@@ -63,10 +61,9 @@ impl RunAuthor {
         &mut self,
         kind: EntryKind,
         command: &[u8],
-        feature_level: u32,
     ) -> Option<(EntryKind, &[u8])> {
         if kind != EntryKind::COMMAND || self.prefix_len == 0 {
-            return self.attach_admin(kind, command, feature_level);
+            return self.attach_admin(kind, command);
         }
         self.payload.truncate(self.prefix_len);
         self.payload.extend_from_slice(command);
@@ -74,13 +71,8 @@ impl RunAuthor {
     }
 
     /// Handles an admin's commands, whose entries name the user only for readers of the log.
-    fn attach_admin(
-        &mut self,
-        kind: EntryKind,
-        command: &[u8],
-        feature_level: u32,
-    ) -> Option<(EntryKind, &[u8])> {
-        let user = self.requester.admin_name(feature_level)?;
+    fn attach_admin(&mut self, kind: EntryKind, command: &[u8]) -> Option<(EntryKind, &[u8])> {
+        let user = self.requester.user()?;
         let is_close = || matches!(Envelope::decode(command), Ok(Envelope::Close(_)));
         let (kind, payload) = if kind == EntryKind::PERMISSIONS {
             (kind, PermissionChange::encode_entry(command, user))

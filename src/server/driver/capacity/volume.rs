@@ -23,9 +23,6 @@ use crate::driver::replica::Replica;
 use crate::driver::service::WriteHeadroom;
 use crate::driver::snapshots::{LogBudget, SNAPSHOTS_ON_DISK, SnapshotManager};
 
-/// Releases up to 0.12 can't read a reused segment, and a node can be downgraded below this level.
-const SEGMENT_REUSE_FEATURE_LEVEL: u32 = 13;
-
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The limit for an in-memory log that can't be compacted, unless `MaxMemory` is set.
@@ -126,10 +123,8 @@ impl CapacityTracker {
             LogBudget::new(space.usable_bytes, snapshot_bytes, configured.max_unpersisted_bytes);
         snapshots.set_log_budget(budget);
         // The log will take this space anyway before it is compacted again.
-        if replica.common_state().feature_level() >= SEGMENT_REUSE_FEATURE_LEVEL {
-            let log_time = consensus.raft().log_time();
-            log.files().set_reuse_bytes(snapshots.schedule().expected_growth_bytes(log_time));
-        }
+        let log_time = consensus.raft().log_time();
+        log.files().set_reuse_bytes(snapshots.schedule().expected_growth_bytes(log_time));
         let can_keep_entries = log.disk_bytes() <= budget.interval_bytes;
         consensus.set_log_limits(LogLimits {
             max_unpersisted_bytes: budget.unpersisted_bytes,

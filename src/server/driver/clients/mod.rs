@@ -175,7 +175,7 @@ impl Clients {
 
     /// The client's feature level, if it is below this version's. Few clients are that old, and
     /// responses to all other clients need no compatibility check.
-    pub(crate) fn legacy_feature_level(&self, client: ClientId) -> Option<u32> {
+    pub(crate) fn limited_feature_level(&self, client: ClientId) -> Option<u32> {
         self.by_id.get(&client)?.max_feature_level.filter(|level| *level < FEATURE_LEVEL)
     }
 

@@ -70,13 +70,12 @@ pub enum RequestError {
     RightsChanged,
 
     // Versions.
-    /// `is_temporary` is set if the cluster's feature level is expected to rise shortly.
     #[error(
         "the command needs feature level {required}, and the cluster's is {current}: some member \
          runs an older version, isn't connected, or has a lower MaxFeatureLevel; nothing was \
          written"
     )]
-    FeatureLevelTooLow { required: u32, current: u32, is_temporary: bool },
+    FeatureLevelTooLow { required: u32, current: u32 },
     #[error("a newer program made the request, and this one can't read the answer")]
     ResponseTooNew,
 
@@ -272,12 +271,11 @@ impl RequestError {
             | Self::NoVacancy => RejectionCode::BadRequest,
             Self::WrongMachine { .. }
             | Self::Denied(_)
-            | Self::FeatureLevelTooLow { is_temporary: false, .. }
+            | Self::FeatureLevelTooLow { .. }
             | Self::ResponseTooNew => RejectionCode::Unsupported,
             Self::PermissionsChanging
             | Self::Replaying
             | Self::RightsChanged
-            | Self::FeatureLevelTooLow { is_temporary: true, .. }
             | Self::NotCommittedYet
             | Self::SnapshotDisputed => RejectionCode::NotYet,
             Self::NotBootstrapped(_) => RejectionCode::NotFormed,

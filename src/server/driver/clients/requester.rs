@@ -7,8 +7,7 @@ use raft_state::machine::command::Envelope;
 use raft_state::machine::sessions::GATE_SESSION_PREFIX;
 use raft_state::machine::state::CommonState;
 use raft_state::machine::users::{
-    ADMIN_NAMES_FEATURE_LEVEL, AccessRight, KeyRange, Permissions, Privilege, Role, TokenHash,
-    UserCommand,
+    AccessRight, KeyRange, Permissions, Privilege, Role, TokenHash, UserCommand,
 };
 
 use super::denial::{Denial, DeniedAction, DisplayKey, right_verb};
@@ -101,11 +100,6 @@ impl Requester {
     /// The user name, if the client is authenticated as a user.
     pub fn user(&self) -> Option<&str> {
         self.user.as_deref()
-    }
-
-    /// The user name that the entry of an admin's change may carry at this feature level.
-    pub(crate) fn admin_name(&self, feature_level: u32) -> Option<&str> {
-        self.user().filter(|_| feature_level >= ADMIN_NAMES_FEATURE_LEVEL)
     }
 
     pub(crate) const fn is_node(&self) -> bool {

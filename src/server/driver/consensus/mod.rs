@@ -24,7 +24,7 @@ use raft_model::events::{HealthCode, RoleChangeReason};
 use raft_model::{
     Boot, BootstrapEntry, ClusterId, EntryHeader, EntryKind, Epoch, Member, Term, Time,
 };
-use raft_wire::{LeaderHint, StorageKind};
+use raft_wire::{LeaderHint, StorageKind, VersionRange};
 
 pub use self::event::{AuditedChange, ChangeSubject, DownloadKind, NodeEvent, Overload};
 pub(crate) use self::job::Stopwatch;
@@ -48,8 +48,8 @@ pub struct NodeMetadata {
     /// The node's address, as `host:port`.
     pub address: String,
     pub version: String,
-    /// The highest feature level that the node supports.
-    pub feature_level: u32,
+    /// The feature levels at which the node can run a cluster.
+    pub feature_levels: VersionRange,
     /// The boot count: the number of starts on this data directory, including this one.
     pub boot: Boot,
     pub cluster_name: String,

@@ -50,11 +50,6 @@ impl Peers {
         self.connected.get(&peer).map(|state| state.feature_level)
     }
 
-    /// The highest feature level that all connected members support.
-    pub(crate) fn min_feature_level(&self) -> Option<u32> {
-        self.connected.values().map(|state| state.feature_level).min()
-    }
-
     /// The address of the member with this id, if it is connected.
     pub(crate) fn address(&self, id: NodeId) -> Option<&str> {
         let mut peers = self.connected.iter().filter(|(peer, _)| peer.id == id);

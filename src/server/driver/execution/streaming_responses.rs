@@ -112,10 +112,10 @@ impl JobScheduler {
         }
         let ClientRead { client, request_id, .. } = *read;
         let bytes = response.parts.remaining_bytes();
-        let is_old_client = clients
-            .legacy_feature_level(client)
+        let lacks_privileges = clients
+            .limited_feature_level(client)
             .is_some_and(|level| level < HUGE_RESPONSE_FEATURE_LEVEL);
-        if is_old_client && bytes > HUGE_RESPONSE_BYTES {
+        if lacks_privileges && bytes > HUGE_RESPONSE_BYTES {
             clients.reject(client, request_id, &RequestError::ExceedsMemoryLimit);
             return outbox.defer_drop(Box::new(response));
         }

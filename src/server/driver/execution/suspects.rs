@@ -64,7 +64,7 @@ impl JobScheduler {
     ) {
         clients.reply_body(client, request_id, ReplyBody::Pong);
         let is_too_old = clients
-            .legacy_feature_level(client)
+            .limited_feature_level(client)
             .is_some_and(|level| level < SUSPECT_REPORTS_FEATURE_LEVEL);
         if request_id != SLOW_REQUESTS_PING_ID
             || is_too_old

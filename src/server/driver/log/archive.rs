@@ -221,8 +221,6 @@ impl Log {
 
 #[cfg(test)]
 mod tests {
-    use raft_wire::LegacyArchiveReport;
-
     use super::*;
 
     fn at(seconds: u64) -> Time {
@@ -230,9 +228,9 @@ mod tests {
     }
 
     fn status(archiver_id: u32, age_seconds: u64, last_index: u64) -> ArchiverStatus {
-        let report =
-            LegacyArchiveReport { age: Duration::from_secs(age_seconds), last: Index(last_index) };
-        ArchiverStatus { archiver: archiver_id, ..report.into() }
+        let (age, last) = (Duration::from_secs(age_seconds), Index(last_index));
+        let status = ArchiverStatus { archiver: archiver_id, last, ..ArchiverStatus::default() };
+        ArchiverStatus { age: Some(age), audit_age: age, ..status }
     }
 
     fn health_codes(monitor: &ArchiveMonitor, seconds: u64) -> String {

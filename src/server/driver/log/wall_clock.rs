@@ -12,7 +12,6 @@ use raft_model::{ClockOffset, EntryHeader, EntryKind, LogTime, Term, Time};
 
 use super::Log;
 use crate::driver::consensus::RaftHandle;
-use crate::driver::service::MachineService;
 
 /// A new offset is recorded once the latest one is off by more than this.
 const MAX_DRIFT: Duration = Duration::from_millis(250);
@@ -67,13 +66,9 @@ impl Log {
 
     /// Proposes the next unrecorded offset, and returns whether it did. Must not be called while an
     /// executor job blocks proposals, because the job's entries must come next in the log.
-    pub(crate) fn propose_clock_offset(
-        &mut self,
-        consensus: &mut RaftHandle,
-        machine: &dyn MachineService,
-    ) -> bool {
+    pub(crate) fn propose_clock_offset(&mut self, consensus: &mut RaftHandle) -> bool {
         let Some(offset) = self.wall_clock.unrecorded.front() else { return false };
-        if !self.can_record_offsets(consensus, machine) || consensus.is_stopping() {
+        if !self.can_record_offsets(consensus) || consensus.is_stopping() {
             return false;
         }
         let mut payload = BytesMut::new();
@@ -87,17 +82,12 @@ impl Log {
 
     /// Each checkpoint repeats the latest offset, because compaction removes the entry that
     /// recorded it.
-    pub(crate) fn offset_for_checkpoint(
-        &self,
-        consensus: &RaftHandle,
-        machine: &dyn MachineService,
-    ) -> Option<ClockOffset> {
-        self.wall_clock.latest.filter(|_| self.can_record_offsets(consensus, machine))
+    pub(crate) fn offset_for_checkpoint(&self, consensus: &RaftHandle) -> Option<ClockOffset> {
+        self.wall_clock.latest.filter(|_| self.can_record_offsets(consensus))
     }
 
-    fn can_record_offsets(&self, consensus: &RaftHandle, machine: &dyn MachineService) -> bool {
+    fn can_record_offsets(&self, consensus: &RaftHandle) -> bool {
         consensus.raft().leadership_term() == Some(self.wall_clock.term)
-            && machine.common().feature_level() >= ClockOffset::FEATURE_LEVEL
     }
 }
 

@@ -3,6 +3,10 @@
 //! Each version of the program supports the levels up to some number. The leader raises the
 //! cluster's level, with an entry, once all members support the new one. So a cluster can be
 //! upgraded node by node. With `MaxFeatureLevel`, a member holds the level back as if it weren't upgraded.
+//!
+//! A new cluster starts at level 0, and old data may have any level. The leader raises either to its
+//! own lowest level without waiting for absent members, because the handshake admits no node that
+//! lacks that level.
 
 use std::collections::BTreeMap;
 
@@ -11,6 +15,7 @@ use raft_consensus::RaftError;
 use raft_model::{BootstrapEntry, EntryKind, MemberInfo, NodeId};
 use raft_state::machine::checkpoint::{FeatureLevel, min_version_for_level};
 use raft_state::machine::settings::Settings;
+use raft_wire::VersionRange;
 
 use super::MembershipManager;
 use crate::driver::clients::RequestError;
@@ -20,7 +25,7 @@ use crate::driver::replica::Replica;
 
 #[derive(Debug)]
 pub(super) struct FeatureLevels {
-    /// The level that all initial members support; 0 if it isn't known.
+    /// The level that all initial members support; 0 if the bootstrap entry doesn't record it.
     initial: u32,
     /// The `MaxFeatureLevel` of the nodes that have one.
     max_levels: BTreeMap<NodeId, u32>,
@@ -32,6 +37,12 @@ impl FeatureLevels {
         let initial = settings.ok().and_then(|(_, level)| level).unwrap_or(0);
         FeatureLevels { initial, max_levels: BTreeMap::new() }
     }
+}
+
+/// Whether this node has applied the lowest level that it supports. Until then, it proposes nothing
+/// but that level and changes of membership.
+pub(crate) fn has_lowest_level(consensus: &RaftHandle, replica: &Replica) -> bool {
+    replica.common_state().feature_level() >= consensus.metadata().feature_levels.lowest
 }
 
 impl MembershipManager {
@@ -54,18 +65,7 @@ impl MembershipManager {
         {
             return Err(RequestError::from_raft_error(RaftError::NotReady, consensus));
         }
-        // Level 0 means a new cluster, whose members are about to connect. The level will then be
-        // raised, so the error is temporary unless a peer is already known to be too old.
-        let has_older_peer =
-            consensus.peers().min_feature_level().is_some_and(|lowest| lowest < required);
-        let is_temporary = current == 0 && !has_older_peer;
-        Err(RequestError::FeatureLevelTooLow { required, current, is_temporary })
-    }
-
-    /// Records that all initial members support `level`, as seen in their handshakes. The bootstrap
-    /// entry lacks this information if any of them runs a version before 0.5.
-    pub(crate) fn record_initial_level(&mut self, level: u32) {
-        self.levels.initial = self.levels.initial.max(level);
+        Err(RequestError::FeatureLevelTooLow { required, current })
     }
 
     pub(crate) fn set_max_level(&mut self, node: NodeId, level: Option<u32>) {
@@ -97,7 +97,7 @@ impl MembershipManager {
         }
         // The proposal may be rejected or lost, so check again later, until the cluster has reached
         // the highest level that this node supports.
-        if current < consensus.metadata().feature_level {
+        if current < consensus.metadata().feature_levels.highest {
             self.schedule_reconcile_later(consensus.now());
         }
     }
@@ -110,13 +110,14 @@ impl MembershipManager {
         let supported = members.iter().map(|member| self.supported_level(consensus, member));
         let allowed =
             members.iter().filter_map(|member| self.levels.max_levels.get(&member.id).copied());
-        supported.chain(allowed).min().unwrap_or(0).min(consensus.metadata().feature_level)
+        let VersionRange { lowest, highest } = consensus.metadata().feature_levels;
+        supported.chain(allowed).min().unwrap_or(0).clamp(lowest, highest)
     }
 
     /// The level that a member is known to support; 0 if nothing is known.
     fn supported_level(&self, consensus: &RaftHandle, member: &MemberInfo) -> u32 {
         if member.identity() == Some(consensus.local_member()) {
-            return consensus.metadata().feature_level;
+            return consensus.metadata().feature_levels.highest;
         }
         if let Some(level) =
             member.identity().and_then(|identity| consensus.peers().feature_level(identity))

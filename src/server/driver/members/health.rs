@@ -47,7 +47,7 @@ impl MembershipManager {
 
     /// Sends a small frame from a follower to the other voters. Followers exchange nothing else, so
     /// packet loss between them would stay unnoticed until one of them leads. The frame is a leader
-    /// hint, which every release accepts at any time.
+    /// hint, which a peer accepts at any time.
     pub(crate) fn probe_links(&self, consensus: &mut RaftHandle) {
         let (_, configuration) = consensus.raft().configuration();
         if !configuration.is_voter(consensus.local_member()) {

@@ -18,6 +18,7 @@ use raft_model::{Member, NodeId, Time};
 
 pub(crate) use self::auto_join::{JoinError, JoiningNode};
 use self::feature_level::FeatureLevels;
+pub(crate) use self::feature_level::has_lowest_level;
 pub(crate) use self::health::LinkFailureKind;
 use self::health::LinkFailures;
 use self::identity::IdentityProblems;

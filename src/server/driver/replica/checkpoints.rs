@@ -244,7 +244,7 @@ impl Replica {
         let mut payload = BytesMut::new();
         checkpoint.encode(&mut payload);
         // Repeat the offset between log time and wall-clock time, so that it survives compaction.
-        if let Some(offset) = log.offset_for_checkpoint(consensus, self.machine()) {
+        if let Some(offset) = log.offset_for_checkpoint(consensus) {
             offset.encode(&mut payload);
         }
         if log.propose_internal(consensus, EntryKind::CHECKPOINT, &payload).is_none() {

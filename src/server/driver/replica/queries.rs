@@ -16,7 +16,7 @@ use crate::driver::consensus::RaftHandle;
 
 /// What a response depends on besides the query.
 struct Reader {
-    legacy_level: Option<u32>,
+    limited_level: Option<u32>,
     requester: Option<Arc<Requester>>,
 }
 
@@ -76,7 +76,7 @@ impl Replica {
     fn reader(&self, clients: &mut Clients, read: &ClientRead) -> Reader {
         let permissions = self.common_state().permissions();
         Reader {
-            legacy_level: clients.legacy_feature_level(read.client),
+            limited_level: clients.limited_feature_level(read.client),
             requester: (permissions.is_enabled() || UserQuery::matches_tag(&read.query))
                 .then(|| clients.requester(read.client, permissions)),
         }
@@ -100,10 +100,10 @@ impl Replica {
         let frame =
             start_read_reply(read.request_id, read_index, log_time, consensus.staleness(), out);
         let body_start = out.len();
-        let is_old_client = reader.legacy_level.is_some_and(|it| it < PRIVILEGES_FEATURE_LEVEL);
+        let lacks_privileges = reader.limited_level.is_some_and(|it| it < PRIVILEGES_FEATURE_LEVEL);
         let result = if let Some(response) = job_response {
             response.map(|response| out.extend_from_slice(&response))
-        } else if is_old_client && Permissions::is_query(&read.query) {
+        } else if lacks_privileges && Permissions::is_query(&read.query) {
             machine.common().permissions().without_privileges().encode_response(out);
             Ok(())
         } else {
@@ -111,7 +111,7 @@ impl Replica {
         };
         let is_too_new = |level| level < machine.response_feature_level(&out[body_start..]);
         let error = match result {
-            Ok(()) if reader.legacy_level.is_some_and(is_too_new) => RequestError::ResponseTooNew,
+            Ok(()) if reader.limited_level.is_some_and(is_too_new) => RequestError::ResponseTooNew,
             // These responses are small enough to build before checking their size. Reallocate so
             // that the buffer doesn't retain the memory.
             Ok(()) if out.len() - body_start > max_bytes => {

@@ -28,9 +28,8 @@ impl Replica {
         command: &[u8],
     ) -> Result<(EntryKind, u32), RequestError> {
         if PermissionChange::matches_tag(command) {
-            let change =
-                PermissionChange::decode(command).map_err(InvalidCommandError::Malformed)?;
-            return Ok((EntryKind::PERMISSIONS, change.feature_level()));
+            PermissionChange::decode(command).map_err(InvalidCommandError::Malformed)?;
+            return Ok((EntryKind::PERMISSIONS, 0));
         }
         Ok((EntryKind::COMMAND, self.machine.validate_command(command, limits)?))
     }

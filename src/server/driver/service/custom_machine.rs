@@ -216,7 +216,7 @@ impl<M: Machine> MachineService for MachineAdapter<M> {
     fn validate_command(&self, command: &[u8], _: &NodeLimits) -> Result<u32, RequestError> {
         check_size("the command", command.len(), MAX_COMMAND_BYTES as u64)?;
         match ReplicatedState::<CustomMachine<M>>::decode_command(command) {
-            Ok(decoded) => Ok(decoded.envelope.feature_level()),
+            Ok(_) => Ok(0),
             Err(error) => Err(RequestError::CommandFailed(error.to_string())),
         }
     }

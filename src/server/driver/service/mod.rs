@@ -75,7 +75,8 @@ pub trait MachineService: StreamService + Any + Send {
     fn has_ttls(&self) -> bool;
     fn usage(&self) -> StateUsage;
 
-    /// Validates a command before it is proposed. Returns the feature level that it requires.
+    /// Validates a command before it is proposed. Returns the feature level that it requires, or 0
+    /// if the lowest level has it.
     fn validate_command(&self, command: &[u8], limits: &NodeLimits) -> Result<u32, RequestError>;
     /// How a command may grow the state, or `None` if it can't.
     fn growth(&self, command: &[u8]) -> Option<StateGrowth>;

@@ -123,7 +123,7 @@ impl NodeSettings {
             label: node.map(|node| node.label.clone()).unwrap_or_default(),
             address: local_node.address.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            feature_level: local_node.feature_level,
+            feature_levels: local_node.feature_levels,
             boot,
             cluster_name: local_node.cluster_name.clone(),
             cluster,
@@ -157,7 +157,7 @@ impl NodeSettings {
         local_node: &LocalNode,
         phase: &NodePhase,
     ) -> Option<u32> {
-        let supported = local_node.feature_level;
+        let supported = local_node.feature_levels.highest;
         let current = phase.driver().map_or(0, |driver| driver.state().feature_level());
         self.ini.max_feature_level.filter(|level| current.max(*level) < supported)
     }

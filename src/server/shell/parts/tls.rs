@@ -23,10 +23,6 @@ const MAX_HANDSHAKE_STEPS_PER_ITERATION: usize = 8;
 /// The maximum number of addresses remembered as not supporting TLS.
 const MAX_PLAINTEXT_ADDRESSES: usize = 256;
 
-/// The feature level of the first version that supports TLS. Earlier versions log a warning on each
-/// attempt.
-const TLS_FEATURE_LEVEL: u32 = 3;
-
 /// The maximum number of client certificate warnings at a time.
 const MAX_CLIENT_WARNINGS: usize = 64;
 
@@ -158,13 +154,11 @@ impl TlsState {
         self.plaintext_addresses.insert(remote);
     }
 
-    /// Returns whether this is a plaintext outbound connection although the mode prefers TLS and
-    /// the peer supports it.
+    /// Returns whether this is a plaintext outbound connection although the mode prefers TLS.
     pub(crate) fn should_upgrade<S>(&self, connection: &Connection<S>) -> bool {
         matches!(connection.stage, ConnectionStage::Peer { is_outbound: true, .. })
             && matches!(connection.transport, Transport::Plain)
             && self.mode == TlsMode::Prefer
-            && connection.max_feature_level >= TLS_FEATURE_LEVEL
     }
 
     /// Starts TLS on an outbound connection if the mode calls for it.

@@ -209,31 +209,18 @@ fn longest_response_comes_from_128_nested_transactions() {
 }
 
 #[test]
-fn feature_level_and_size_checks_cover_all_branches() {
+fn size_check_covers_all_branches() {
     // The maximum value size is 3 bytes.
-    let required_level = |build: &dyn Fn(&mut TransactionBuilder)| {
+    let check = |build: &dyn Fn(&mut TransactionBuilder)| {
         let transaction = transaction(build);
-        required_feature_level(
-            &encode_command(&Command::Transact { session: None, transaction }),
-            3,
-        )
+        check_command(&encode_command(&Command::Transact { session: None, transaction }), 3)
     };
-    let (mod_index, expires_at) = (Index(1), LogTime(2));
-    let operand = Comparand::State { mod_index, expires_at };
-    let state_condition = Condition { key: b"k", sign: CompareOp::Equal, operand };
     let replace = |value| Action::Replace { key: b"k", value };
-    assert_eq!(required_level(&|txn| _ = txn.then_do(&put(b"k", b"v"))), Ok(0));
-    assert_eq!(required_level(&|txn| _ = txn.require(&state_condition)), Ok(3));
-    assert_eq!(required_level(&|txn| _ = txn.then_do(&replace(b"new"))), Ok(3));
-    assert_eq!(required_level(&|txn| _ = txn.otherwise_do(&nested(&[put(b"k", b"new")]))), Ok(3));
-    let attempt = Action::Attempt(Operation::Increment { key: b"k", by: 1 });
-    assert_eq!(required_level(&|txn| _ = txn.then_do(&nested(&[attempt]))), Ok(4));
+    assert_eq!(check(&|txn| _ = txn.then_do(&replace(b"new"))), Ok(()));
+    assert_eq!(check(&|txn| _ = txn.otherwise_do(&nested(&[put(b"k", b"new")]))), Ok(()));
     let too_large = Err(InvalidCommandError::TooLarge { what: "the value", found: 4, bound: 3 });
-    assert_eq!(required_level(&|txn| _ = txn.then_do(&replace(b"long"))), too_large);
-    assert_eq!(
-        required_level(&|txn| _ = txn.otherwise_do(&nested(&[put(b"k", b"long")]))),
-        too_large
-    );
+    assert_eq!(check(&|txn| _ = txn.then_do(&replace(b"long"))), too_large);
+    assert_eq!(check(&|txn| _ = txn.otherwise_do(&nested(&[put(b"k", b"long")]))), too_large);
 }
 
 #[test]

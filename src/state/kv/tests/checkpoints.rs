@@ -68,14 +68,9 @@ fn state_hash_covers_sessions_settings_and_feature_level() {
     assert_eq!(hashes.len(), 9);
 }
 
-/// A node that doesn't support a level reports which version does. If that version had also
-/// introduced the previous level, the message would name the node's own version.
 #[test]
-fn newest_feature_level_has_a_distinct_version() {
+fn manual_names_the_release_of_the_newest_feature_level() {
     const COMPATIBILITY_DOC: &str = include_str!("../../../../docs/guide/how-to/upgrade.md");
-    let previous_version = crate::machine::checkpoint::min_version_for_level(FEATURE_LEVEL - 1);
-    assert_ne!(previous_version, FEATURE_LEVEL_SINCE);
-
     let release = FEATURE_LEVEL_SINCE.strip_suffix(".0").unwrap();
     let row = format!("| {FEATURE_LEVEL} | {release} ");
     assert!(COMPATIBILITY_DOC.contains(&row), "the table of feature levels lacks {row:?}");

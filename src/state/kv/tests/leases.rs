@@ -119,15 +119,13 @@ fn session_timeout_does_not_cap_leases_from_level_8() {
 }
 
 #[test]
-fn longest_lease_needs_level_8_and_works_with_older_clients() {
+fn longest_lease_is_reported_capped_and_never_shortened() {
     const MAX_TTL_SECS: u64 = 9_000_000_000;
     let id = session("etcd-lease-1", 1);
-    let required_level =
-        |id, seconds| required_feature_level(&encode_command(&open_command(id, seconds)), 100).ok();
-    let levels = [366 * DAY_SECS, 366 * DAY_SECS + 1, MAX_TTL_SECS, MAX_TTL_SECS + 1]
-        .map(|ttl| required_level(id, ttl));
-    assert_eq!(levels, [Some(0), Some(8), Some(8), None]);
-    assert_eq!(required_level(session("other", 1), 366 * DAY_SECS + 1), None);
+    let is_valid =
+        |id, seconds| check_command(&encode_command(&open_command(id, seconds)), 100).is_ok();
+    assert!(is_valid(id, MAX_TTL_SECS) && !is_valid(id, MAX_TTL_SECS + 1));
+    assert!(!is_valid(session("other", 1), 366 * DAY_SECS + 1));
 
     let mut replica = TestReplica::at_time(1_800_000_000 * SECOND);
     replica.raise_feature_level(8);

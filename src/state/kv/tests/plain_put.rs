@@ -67,8 +67,8 @@ proptest! {
         *position.get_mut(&mut bytes) = byte;
         bytes.truncate(bytes.len() - missing_bytes);
         let expected = match Command::decode_with_requirements(&bytes) {
-            Ok((Command::Change { session, operation: Operation::Put { key, value } }, requirements)) => {
-                prop_assert_eq!(required_feature_level(&bytes, 99), Ok(requirements.feature_level));
+            Ok((Command::Change { session, operation: Operation::Put { key, value } }, _)) => {
+                prop_assert_eq!(check_command(&bytes, 99), Ok(()));
                 Some((session, key, value))
             }
             _ => None,

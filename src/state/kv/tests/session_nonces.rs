@@ -71,8 +71,7 @@ fn state_hash_covers_the_nonce() {
 }
 
 #[test]
-fn nonce_needs_its_feature_level() {
-    assert_eq!(required_feature_level(&open_command(ID, 7), 0), Ok(NONCE_FEATURE_LEVEL));
+fn snapshot_with_nonce_needs_its_feature_level() {
     let mut replica = replica_at_level(NONCE_FEATURE_LEVEL - 1);
     open_as(&mut replica, None, 7);
     let error = load_snapshot(&snapshot_bytes(&replica.machine), 1 << 20).unwrap_err();

@@ -170,23 +170,6 @@ fn numeric_condition_on_text_is_rejected_unless_short_circuited() {
 }
 
 #[test]
-fn newer_conditions_require_higher_feature_level() {
-    let required_level = |condition: Condition<'_>| {
-        let present = Condition::present(b"k");
-        let transaction = transaction(|txn| _ = txn.require(&present).require(&condition));
-        required_feature_level(
-            &encode_command(&Command::Transact { session: None, transaction }),
-            100,
-        )
-        .unwrap()
-    };
-    let condition = |op, operand| Condition { key: b"k", sign: op, operand };
-    assert_eq!(required_level(condition(CompareOp::Greater, Comparand::Value(b"9"))), 0);
-    assert_eq!(required_level(condition(CompareOp::AtLeast, Comparand::Value(b"9"))), 2);
-    assert_eq!(required_level(condition(CompareOp::Equal, Comparand::Number(9))), 2);
-}
-
-#[test]
 fn step_count_reflects_work_of_entry() {
     let mut replica = TestReplica::at_time(SECOND);
     replica.put(b"k", b"v");

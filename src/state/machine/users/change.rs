@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use raft_model::names::read_name;
 use raft_model::{ByteReader, DecodeError, PermissionEntries, PutBytes};
 
-use super::PRIVILEGES_FEATURE_LEVEL;
 use super::role::Role;
 use super::token::TokenHash;
 use crate::machine::fields::{read_bounded_u8, reader_after_tag};
@@ -22,12 +21,8 @@ pub const MAX_ROLES_PER_USER: u8 = 16;
 /// The maximum number of tokens per user.
 pub const MAX_TOKENS: u8 = 8;
 
-/// The feature level that a cluster needs for users and roles.
+/// The feature level from which a snapshot may have users and roles.
 pub const PERMISSIONS_LEVEL: u32 = 4;
-
-/// The feature level from which the log names the admin who changed the members, users or roles, or
-/// closed a session.
-pub const ADMIN_NAMES_FEATURE_LEVEL: u32 = 13;
 
 /// The first bytes of the command and of its response.
 const COMMAND_TAG: u8 = 9;
@@ -54,8 +49,7 @@ const _: () = assert!(
 /// If the outcome of a change is unknown, check the users and roles before retrying. Otherwise the
 /// retry may undo a concurrent change, or report an already removed item as missing.
 ///
-/// It is sent like a [`Command`](crate::kv::Command). A cluster rejects it until all members
-/// support [`PERMISSIONS_LEVEL`].
+/// It is sent like a [`Command`](crate::kv::Command).
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum PermissionChange<'a> {
@@ -172,18 +166,6 @@ impl<'a> PermissionChange<'a> {
     #[must_use]
     pub fn matches_tag(command: &[u8]) -> bool {
         command.first() == Some(&COMMAND_TAG)
-    }
-
-    /// The feature level that a cluster needs for the change.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn feature_level(&self) -> u32 {
-        match self {
-            PermissionChange::SetRole { role, .. } if *role != role.without_privileges() => {
-                PRIVILEGES_FEATURE_LEVEL
-            }
-            _ => PERMISSIONS_LEVEL,
-        }
     }
 
     /// The change's name in log listings.

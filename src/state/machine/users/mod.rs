@@ -9,8 +9,8 @@ mod role;
 mod token;
 
 pub use change::{
-    ADMIN_NAMES_FEATURE_LEVEL, MAX_ROLES, MAX_ROLES_PER_USER, MAX_TOKENS, MAX_USERS,
-    PERMISSIONS_LEVEL, PermissionChange, PermissionRejection,
+    MAX_ROLES, MAX_ROLES_PER_USER, MAX_TOKENS, MAX_USERS, PERMISSIONS_LEVEL, PermissionChange,
+    PermissionRejection,
 };
 pub use command::FOREIGN_SESSION_RESPONSE;
 pub use command::UserCommand;

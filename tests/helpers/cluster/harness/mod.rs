@@ -28,7 +28,7 @@ use raft_test_support::cargo;
 pub use raft_test_support::deadline;
 pub use raft_test_support::process::Process;
 pub use raft_test_support::wait::{WAIT_TIMEOUT, wait_for, wait_until, wait_with_timeout};
-pub use releases::{Release, ReleaseCheckout};
+pub use releases::PreviousRelease;
 pub use volume::TestVolume;
 
 /// Waits until other threads have increased `success_count` by `increment`.

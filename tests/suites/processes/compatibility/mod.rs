@@ -4,4 +4,4 @@ mod locks;
 mod old_program;
 mod python_config;
 pub(crate) mod upgrade;
-mod versions;
+pub(crate) mod versions;

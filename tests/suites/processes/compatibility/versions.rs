@@ -30,7 +30,7 @@ fn version_dirs() -> Vec<PathBuf> {
 }
 
 /// Creates a single-node cluster from the data directory fixture `name`, without starting the node.
-fn cluster_from_fixture(version_dir: &Path, name: &str) -> Cluster {
+pub(crate) fn cluster_from_fixture(version_dir: &Path, name: &str) -> Cluster {
     let cluster = empty_cluster();
     let data_dir = cluster.data_directory(1);
     let parent = data_dir.parent().expect("the path should have a parent");
@@ -46,7 +46,7 @@ fn empty_cluster() -> Cluster {
 
 /// Reads `NAME.txt`, which maps `raft-ctl` commands to what the earlier version printed. The
 /// pseudo-command `state` has the last index and the state hash.
-fn read_transcript(version_dir: &Path, name: &str) -> BTreeMap<String, String> {
+pub(crate) fn read_transcript(version_dir: &Path, name: &str) -> BTreeMap<String, String> {
     let text = fs::read_to_string(version_dir.join(format!("{name}.txt")))
         .expect("failed to read the file");
     let blocks =

@@ -1,9 +1,10 @@
 //! Tests that the filters of `raft-ctl log` select the right entries, and explain an empty result.
 
 use raft_state::kv::{Action, Operation, TransactionBuilder};
-use raft_test_cluster::harness::{Cluster, ClusterSpec, assert_contains, run};
+use raft_test_cluster::harness::{Cluster, ClusterSpec, assert_contains, repo_path, run};
 
 use super::log_reading::{parse_indexes, put};
+use crate::compatibility::versions::cluster_from_fixture;
 use crate::gate::{Gate, redis_query};
 
 fn transact(cluster: &Cluster, actions: &[Action<'_>]) {
@@ -77,13 +78,9 @@ fn limit_counts_matching_entries_and_says_where_to_continue() {
 
 #[test]
 fn stat_and_dump_warn_of_missing_users_and_dates() {
-    let cluster = Cluster::start_and_elect(&ClusterSpec {
-        extra_settings: "MaxFeatureLevel = 10",
-        ..ClusterSpec::SINGLE_NODE
-    });
-    cluster.ctl("put key value");
+    let cluster = cluster_from_fixture(&repo_path("tests/data/versions/0.1"), "stopped");
     for command in ["dump", "stat", "stat --json"] {
-        let output = cluster.try_ctl(&format!("-n 1 log {command} --user ann --since 1h"));
+        let output = cluster.try_ctl(&format!("log {command} data/1 --user ann --since 1h"));
         assert_contains(&output.stderr, &["no entry names a user", "some entries have no date"]);
     }
 }

@@ -11,11 +11,12 @@ use std::time::{Duration, SystemTime};
 
 use raft_test_cluster::harness::{
     Cluster, ClusterSpec, NO_LOG_RETENTION, assert_contains, copy_directory, data_files,
-    find_in_file, flip_file_bit, number_after, run, wait_for, wait_until,
+    find_in_file, flip_file_bit, number_after, repo_path, run, wait_for, wait_until,
 };
 use serde_json::Value;
 
 use crate::archive::Archive;
+use crate::compatibility::versions::cluster_from_fixture;
 use crate::ctl::collections::start_single_node;
 use crate::gate::{Gate, redis_query};
 use crate::membership::members::{node_address, start_joining_node};
@@ -252,20 +253,13 @@ fn dates_are_accurate_after_outage_and_compaction() {
 }
 
 #[test]
-fn missing_dates_are_reported_at_old_feature_level() {
-    let cluster = Cluster::start_and_elect(&ClusterSpec {
-        extra_settings: "MaxFeatureLevel = 10",
-        ..ClusterSpec::SINGLE_NODE
-    });
-    put(&cluster, "k v");
-    cluster.ctl("snapshot trigger");
-    assert_contains(
-        &cluster.try_ctl("-n 1 log dump --key k").combined(),
-        &["Z~ ", "~ marks log time"],
-    );
-    let output = cluster.try_ctl("-n 1 log dump --since 1h --type put,clock --json");
+fn missing_dates_of_old_log_are_reported() {
+    let cluster = cluster_from_fixture(&repo_path("tests/data/versions/0.9-released"), "stopped");
+    let output = cluster.try_ctl("log dump data/1 --key greeting");
+    assert_contains(&output.combined(), &["Z~ ", "~ marks log time"]);
+    let output = cluster.try_ctl("log dump data/1 --since 2026-01-01 --type put,clock --json");
     assert_contains(&output.stderr, &["some entries have no date"]);
-    let [entry] = &parse_json_lines(&output.stdout)[..] else { panic!("{output:?}") };
+    let entry = &parse_json_lines(&output.stdout)[0];
     assert_eq!(entry["date"], Value::Null);
 }
 
@@ -383,46 +377,49 @@ fn log_displays_filters_and_aggregates_users_and_prefixes() {
 
 #[test]
 fn administrative_entries_show_their_author_and_outcome() {
-    for (extra_settings, author) in [("MaxFeatureLevel = 12", ""), ("", "ann: ")] {
-        let spec = ClusterSpec { extra_settings, spare_count: 1, ..ClusterSpec::SINGLE_NODE };
-        let mut cluster = Cluster::start_and_elect(&spec);
-        start_joining_node(&mut cluster, 2);
-        cluster.ctl("role set root --admin");
-        for user in ["ann", "bob"] {
-            cluster.ctl(&format!("user add {user} --role root"));
-            let token = cluster.ctl(&format!("user token {user}"));
-            fs::write(cluster.directory().join(user), token).expect("failed to write the file");
-        }
-        cluster.ctl("user enable ann --token-file ann");
-        cluster.ctl("session open job --token-file bob");
-        let add = format!("members add {} --learner-only", node_address(&cluster, 2));
-        for line in ["session close job", "user rm bob", &add] {
-            cluster.ctl(&format!("{line} --token-file ann"));
-        }
-        assert_ne!(cluster.try_ctl("user rm ann --token-file ann").code, 0);
-        cluster.ctl("user disable --token-file ann");
-
-        let dump = "dump --type permissions_on,session_close,user_rm,permissions_off";
-        let disabled = format!("permissions_off {author}").trim_end_matches([':', ' ']).to_owned();
-        let as_logged = [
-            "permissions_on? ann".to_owned(),
-            format!("session_close? {author}\"job\""),
-            format!("user_rm? {author}bob"),
-            format!("user_rm? {author}ann"),
-            disabled,
-        ];
-        assert_eq!(list_entries(&cluster, dump), as_logged);
-        let mut replayed = as_logged.map(|line| line.replace('?', ""));
-        replayed[3] = format!("user_rm {author}REFUSED (last_admin): ann");
-        assert_eq!(list_entries(&cluster, &format!("{dump} --replay")), replayed);
-
-        let by_ann = parse_indexes(&cluster.ctl("log dump 1 --user ann --json"));
-        assert_eq!(by_ann.len(), if author.is_empty() { 1 } else { 6 });
-        let changes = cluster.ctl("log dump 1 --type configuration");
-        assert_contains(&changes, &[&format!("configuration {author}")]);
-        assert_eq!(changes.contains("ann"), !author.is_empty(), "{changes}");
-        assert_contains(&cluster.ctl(&format!("log show 1 {}", by_ann[0])), &["may have failed"]);
+    let spec = ClusterSpec { spare_count: 1, ..ClusterSpec::SINGLE_NODE };
+    let mut cluster = Cluster::start_and_elect(&spec);
+    start_joining_node(&mut cluster, 2);
+    cluster.ctl("role set root --admin");
+    for user in ["ann", "bob"] {
+        cluster.ctl(&format!("user add {user} --role root"));
+        let token = cluster.ctl(&format!("user token {user}"));
+        fs::write(cluster.directory().join(user), token).expect("failed to write the file");
     }
+    cluster.ctl("user enable ann --token-file ann");
+    cluster.ctl("session open job --token-file bob");
+    let add = format!("members add {} --learner-only", node_address(&cluster, 2));
+    for line in ["session close job", "user rm bob", &add] {
+        cluster.ctl(&format!("{line} --token-file ann"));
+    }
+    assert_ne!(cluster.try_ctl("user rm ann --token-file ann").code, 0);
+    cluster.ctl("user disable --token-file ann");
+
+    let dump = "dump --type permissions_on,session_close,user_rm,permissions_off";
+    let as_logged = [
+        "permissions_on? ann",
+        "session_close? ann: \"job\"",
+        "user_rm? ann: bob",
+        "user_rm? ann: ann",
+        "permissions_off ann",
+    ];
+    assert_eq!(list_entries(&cluster, dump), as_logged);
+    let mut replayed = as_logged.map(|line| line.replace('?', ""));
+    replayed[3] = "user_rm ann: REFUSED (last_admin): ann".to_owned();
+    assert_eq!(list_entries(&cluster, &format!("{dump} --replay")), replayed);
+
+    let by_ann = parse_indexes(&cluster.ctl("log dump 1 --user ann --json"));
+    assert_eq!(by_ann.len(), 6);
+    let changes = cluster.ctl("log dump 1 --type configuration");
+    assert_contains(&changes, &["configuration ann: "]);
+    assert_contains(&cluster.ctl(&format!("log show 1 {}", by_ann[0])), &["may have failed"]);
+}
+
+#[test]
+fn administrative_entries_of_old_log_have_no_author() {
+    let cluster = cluster_from_fixture(&repo_path("tests/data/versions/0.12-released"), "stopped");
+    let dump = cluster.ctl("log dump data/1 --type session_close,user_add");
+    assert_contains(&dump, &["session_close? \"closed\"\n", "user_add? cron\n"]);
 }
 
 #[test]

@@ -4,9 +4,7 @@
 use std::process::Command;
 
 use raft_client::{Client, ClientAuth, ClientError};
-use raft_test_cluster::harness::{
-    Cluster, ClusterSpec, ProcessOutput, Release, ReleaseCheckout, assert_contains, run, wait_until,
-};
+use raft_test_cluster::harness::{Cluster, ClusterSpec, ProcessOutput, assert_contains, run};
 
 use super::Gate;
 
@@ -178,34 +176,4 @@ fn only_current_admin_can_act_on_behalf_of_another_user() {
     assert!(!is_anonymous(&mut client));
     ctl_as_root(&cluster, "user add gate --role bot");
     assert!(is_anonymous(&mut client), "the open connection should lose its user");
-}
-
-#[test]
-#[ignore = "needs the git history and --full"]
-fn old_nodes_reject_impersonation_and_etcd_calls() {
-    let checkout = ReleaseCheckout::built(Release::V0_4);
-    let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
-    cluster.start_node_with_binary(1, &checkout.raft_binary());
-    cluster.client().put_until_acked("a", "b");
-    let auth = ClientAuth::new().on_behalf_of("bot").expect("the credentials should be valid");
-    let options = raft_client::Options { patient: false, ..cluster.retrying_options() };
-    let error = Client::from_setup(options.with_auth(&auth))
-        .get_one(b"a")
-        .expect_err("the old node should reject the client");
-    assert_contains(&error.to_string(), &["doesn't know authentication method 2"]);
-
-    let mut gate = Gate::start(&cluster);
-    gate.process.wait_for_outputs(&["cluster_outdated", "needed=8"]);
-    let mut client = super::etcd::EtcdClient::connect(&gate);
-    for path in ["kv/range", "kv/put"] {
-        let error = client.call(path, r#"{"key":"YQ=="}"#);
-        assert_contains(&error, &["the cluster must be upgraded", "\"code\":14"]);
-    }
-    client.send_request("GET /health", "", "");
-    assert!(!client.read_response().contains("true"));
-    cluster.node(1).shut_down();
-    cluster.start_node(1);
-    wait_until("the new feature level", || {
-        client.call("kv/put", r#"{"key":"YQ=="}"#).contains("revision")
-    });
 }

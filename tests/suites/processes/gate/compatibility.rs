@@ -1,4 +1,4 @@
-//! Compatibility with the gates of earlier releases: they work with current nodes and during an
+//! Compatibility with the gates of the previous release: they work with current nodes and during an
 //! upgrade, and the current gate keeps all their commands, routes and metrics.
 //!
 //! `RAFT.ONCE session seq command` runs a command exactly once.
@@ -8,8 +8,8 @@ use std::path::Path;
 
 use raft_state::kv::FEATURE_LEVEL;
 use raft_test_cluster::harness::{
-    Cluster, ClusterSpec, Release, ReleaseCheckout, assert_contains, binary_path,
-    json_string_field, make_leader, run, wait_until,
+    Cluster, ClusterSpec, PreviousRelease, binary_path, json_string_field, make_leader, run,
+    wait_until,
 };
 use redis::{RedisResult, Value};
 
@@ -19,7 +19,6 @@ use crate::compatibility::upgrade::assert_same_state;
 use crate::compatibility::upgrade::interfaces::{
     LONG_TIMEOUT_ARGS, assert_none_removed, json_keys,
 };
-use crate::ctl::collections::{self, ALL_TYPES_EXPORT, export, import};
 use crate::membership::bootstrap::wait_for_feature_level;
 
 /// "app/leased" in base64.
@@ -120,9 +119,9 @@ impl SessionAndLease {
     }
 }
 
-/// Starts a cluster of an earlier release, with TLS and permissions. Also returns the names and
+/// Starts a cluster of the previous release, with TLS and permissions. Also returns the names and
 /// tokens of two users who may use the keys under `app/`.
-fn start_old_cluster(checkout: &ReleaseCheckout) -> (Cluster, [(&'static str, String); 2]) {
+fn start_old_cluster(checkout: &PreviousRelease) -> (Cluster, [(&'static str, String); 2]) {
     // The leader must not change while a request is in progress.
     let mut cluster =
         Cluster::new(&ClusterSpec { election_timeout: "2s", ..ClusterSpec::default() });
@@ -139,7 +138,7 @@ fn start_old_cluster(checkout: &ReleaseCheckout) -> (Cluster, [(&'static str, St
     for id in cluster.ids() {
         cluster.start_node_with_binary(id, &checkout.raft_binary());
     }
-    wait_for_feature_level(&cluster, checkout.release.feature_level());
+    wait_for_feature_level(&cluster, PreviousRelease::FEATURE_LEVEL);
     ctl(&cluster, "role set root --admin");
     ctl(&cluster, "role set app --read app/ --write app/");
     ctl(&cluster, "user add admin --role root");
@@ -163,18 +162,17 @@ fn upgrade_node(cluster: &mut Cluster, id: u16) {
 }
 
 #[test]
-#[ignore = "needs the git history and --full"]
+#[ignore = "needs the git history"]
 fn user_sessions_and_leases_survive_upgrade() {
-    let checkout = ReleaseCheckout::built(Release::V0_4);
+    let checkout = PreviousRelease::built();
     let (mut cluster, [bot, cat]) = start_old_cluster(checkout);
     let old_gate = start_gate(&cluster, &checkout.gate_binary());
-    // Two users share the session and the lease, which feature level 5 allows. Their connections
-    // stay open.
-    let mut users = [&bot, &cat].map(|user| LoggedInUser::log_in(&old_gate, user));
-    let mut resources = SessionAndLease::open(&mut users[0], "before");
+    // The connection stays open.
+    let mut user = LoggedInUser::log_in(&old_gate, &bot);
+    let mut resources = SessionAndLease::open(&mut user, "before");
     let mut verify_with_leader = |cluster: &Cluster, leader| {
         make_leader(cluster, leader);
-        users.iter_mut().for_each(|user| resources.verify_and_use(user));
+        resources.verify_and_use(&mut user);
         assert_same_state(cluster);
     };
     for id in [1, 2] {
@@ -192,12 +190,11 @@ fn user_sessions_and_leases_survive_upgrade() {
     // one.
     let gate_binaries = [checkout.gate_binary(), binary_path("raft-gate")];
     let gate = start_gate(&cluster, &gate_binaries[1]);
-    let mut users = [&bot, &cat].map(|user| LoggedInUser::log_in(&gate, user));
-    users.iter_mut().for_each(|user| resources.verify_and_use(user));
-    resources.revoke(&mut users[0]);
+    let mut user = LoggedInUser::log_in(&gate, &bot);
+    resources.verify_and_use(&mut user);
+    resources.revoke(&mut user);
 
-    // From now on, new sessions and leases have an owner, through a newly started gate of either
-    // version.
+    // Sessions and leases have an owner, through a gate of either version.
     for (path, [session, other_session]) in gate_binaries.iter().zip([["a", "b"], ["c", "d"]]) {
         let gate = start_gate(&cluster, path);
         let [mut bot, mut cat] = [&bot, &cat].map(|user| LoggedInUser::log_in(&gate, user));
@@ -236,39 +233,33 @@ fn exercise_gate(gate: &Gate, rounds: &mut u64) {
 #[test]
 #[ignore = "needs the git history"]
 fn gates_of_both_versions_serve_collections_and_scripts_throughout_an_upgrade() {
-    for checkout in ReleaseCheckout::built_since(Release::V0_8) {
-        let mut cluster =
-            Cluster::new(&ClusterSpec { election_timeout: "2s", ..ClusterSpec::default() });
-        for id in cluster.ids() {
-            cluster.start_node_with_binary(id, &checkout.raft_binary());
-        }
-        wait_for_feature_level(&cluster, checkout.release.feature_level());
-        let gate_binaries = [checkout.gate_binary(), binary_path("raft-gate")];
-        let gates = gate_binaries.map(|path| Gate::start_binary(&cluster, &path, &[]));
-        let mut rounds = 0;
-        let [_, current_gate] = &gates;
-        let mut client = current_gate.connect();
-        let newer_commands = ["CLIENT TRACKING ON", "CONFIG SET notify-keyspace-events KEA"];
-        for id in cluster.ids() {
-            for command in newer_commands {
-                let reply = redis_query::<()>(&mut client, command);
-                if checkout.release >= Release::V0_9 {
-                    assert_eq!(reply, Ok(()));
-                } else {
-                    assert_contains(&reply.unwrap_err().to_string(), &["must be upgraded"]);
-                }
-            }
-            gates.iter().for_each(|gate| exercise_gate(gate, &mut rounds));
-            upgrade_node(&mut cluster, id);
-            make_leader(&cluster, id);
-        }
-        wait_for_feature_level(&cluster, FEATURE_LEVEL);
-        for command in newer_commands {
+    let checkout = PreviousRelease::built();
+    let mut cluster =
+        Cluster::new(&ClusterSpec { election_timeout: "2s", ..ClusterSpec::default() });
+    for id in cluster.ids() {
+        cluster.start_node_with_binary(id, &checkout.raft_binary());
+    }
+    wait_for_feature_level(&cluster, PreviousRelease::FEATURE_LEVEL);
+    let gate_binaries = [checkout.gate_binary(), binary_path("raft-gate")];
+    let gates = gate_binaries.map(|path| Gate::start_binary(&cluster, &path, &[]));
+    let mut rounds = 0;
+    let [_, current_gate] = &gates;
+    let mut client = current_gate.connect();
+    let settings = ["CLIENT TRACKING ON", "CONFIG SET notify-keyspace-events KEA"];
+    for id in cluster.ids() {
+        for command in settings {
             assert_eq!(redis_query(&mut client, command), Ok(()));
         }
         gates.iter().for_each(|gate| exercise_gate(gate, &mut rounds));
-        assert_same_state(&cluster);
+        upgrade_node(&mut cluster, id);
+        make_leader(&cluster, id);
     }
+    wait_for_feature_level(&cluster, FEATURE_LEVEL);
+    for command in settings {
+        assert_eq!(redis_query(&mut client, command), Ok(()));
+    }
+    gates.iter().for_each(|gate| exercise_gate(gate, &mut rounds));
+    assert_same_state(&cluster);
 }
 
 /// Commands and their replies when they run in this order. Many would get a different reply if they
@@ -294,41 +285,24 @@ const ONCE_COMMANDS: &[(&str, Value)] = &[
 #[test]
 #[ignore = "needs the git history"]
 fn retried_once_command_gets_first_reply_through_either_gate_version() {
-    for checkout in ReleaseCheckout::built_since(Release::V0_8) {
-        let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
-        let gate_binaries = [checkout.gate_binary(), binary_path("raft-gate")];
-        let [old, current] = gate_binaries.map(|path| Gate::start_binary(&cluster, &path, &[]));
-        for (session, gates) in [("forth", [&old, &current]), ("back", [&current, &old])] {
-            let mut clients = gates.map(Gate::connect);
-            for (seq, (command, reply)) in (1..).zip(ONCE_COMMANDS) {
-                let line = format!("RAFT.ONCE {session} {seq} {command}");
-                for client in &mut clients {
-                    assert_eq!(redis_query::<Value>(client, &line).as_ref(), Ok(reply), "{line}");
-                }
+    let checkout = PreviousRelease::built();
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let gate_binaries = [checkout.gate_binary(), binary_path("raft-gate")];
+    let [old, current] = gate_binaries.map(|path| Gate::start_binary(&cluster, &path, &[]));
+    for (session, gates) in [("forth", [&old, &current]), ("back", [&current, &old])] {
+        let mut clients = gates.map(Gate::connect);
+        for (seq, (command, reply)) in (1..).zip(ONCE_COMMANDS) {
+            let line = format!("RAFT.ONCE {session} {seq} {command}");
+            for client in &mut clients {
+                assert_eq!(redis_query::<Value>(client, &line).as_ref(), Ok(reply), "{line}");
             }
         }
     }
 }
 
-#[test]
-#[ignore = "needs the git history and --full"]
-fn old_gate_reads_collection_as_empty_value() {
-    let checkout = ReleaseCheckout::built(Release::V0_4);
-    let cluster = collections::start_single_node();
-    import(&cluster, ALL_TYPES_EXPORT).expect_code(0);
-    let gate = Gate::start_binary(&cluster, &checkout.gate_binary(), &[]);
-    let mut client = gate.connect();
-    for key in ["hash", "list", "set", "zset", "stream"] {
-        assert_eq!(redis_query(&mut client, &format!("GET {key}")), Ok(Some(String::new())));
-        assert!(redis_query::<i64>(&mut client, &format!("INCR {key}")).is_err());
-    }
-    assert_eq!(redis_query(&mut client, "GET string"), Ok("text".to_owned()));
-    assert_eq!(export(&cluster), ALL_TYPES_EXPORT);
-}
-
-/// Requests for all routes of version 0.4 except watches, metrics and logins, ordered so that each
+/// Requests for all routes except watches, metrics and logins, ordered so that each
 /// succeeds.
-const ROUTES_V0_4: &[(&str, &str)] = &[
+const ROUTES: &[(&str, &str)] = &[
     ("GET /version", ""),
     ("GET /health", ""),
     ("POST /v3/cluster/member/list", "{}"),
@@ -345,10 +319,6 @@ const ROUTES_V0_4: &[(&str, &str)] = &[
     ("POST /v3/lease/revoke", r#"{"ID":"7"}"#),
     ("POST /v3/lease/grant", r#"{"ID":"8","TTL":"600"}"#),
     ("POST /v3/kv/lease/revoke", r#"{"ID":"8"}"#),
-];
-
-/// Requests for the routes that version 0.8 added.
-const ROUTES_V0_8: &[(&str, &str)] = &[
     ("POST /v3/maintenance/alarm", "{}"),
     ("POST /v3/kv/compaction", r#"{"revision":"3"}"#),
     ("POST /v3/lease/grant", r#"{"ID":"9","TTL":"600"}"#),
@@ -359,10 +329,8 @@ const ROUTES_V0_8: &[(&str, &str)] = &[
     ("POST /v3/election/campaign", r#"{"name":"Yg==","lease":"9","value":"YQ=="}"#),
     ("POST /v3/election/leader", r#"{"name":"Yg=="}"#),
     ("POST /v3/election/resign", r#"{"leader":{"name":"Yg==","key":"Yi85","lease":"9"}}"#),
+    ("POST /v3/maintenance/defragment", "{}"),
 ];
-
-/// Requests for the non-streaming routes that version 0.9 added.
-const ROUTES_V0_9: &[(&str, &str)] = &[("POST /v3/maintenance/defragment", "{}")];
 
 /// Returns the name at the start of each line of a metrics page or an `INFO` reply.
 fn line_names(text: &str) -> BTreeSet<&str> {
@@ -383,58 +351,49 @@ fn command_names(client: &mut redis::Connection) -> String {
 
 #[test]
 #[ignore = "needs the git history"]
-fn gate_keeps_commands_routes_and_metrics_of_releases() {
-    for checkout in ReleaseCheckout::built_since(Release::V0_4) {
-        // Each gate gets its own cluster, since both grant the same lease ids.
-        let deployments = [checkout.gate_binary(), binary_path("raft-gate")].map(|path| {
-            let cluster = Cluster::start(&ClusterSpec::SINGLE_NODE);
-            let gate = Gate::start_binary(&cluster, &path, &[]);
-            wait_until("the gate", || gate.output().contains("cluster_serves"));
-            (gate, cluster)
-        });
-        let gates = deployments.each_ref().map(|(gate, _)| gate);
-        let request_both = |route, body| {
-            gates.map(|gate| {
-                let mut client = EtcdClient::connect(gate);
-                client.send_request(route, "", body);
-                client.read_response()
-            })
-        };
-        let routes_by_release = [
-            (Release::V0_4, ROUTES_V0_4),
-            (Release::V0_8, ROUTES_V0_8),
-            (Release::V0_9, ROUTES_V0_9),
-        ];
-        let supported = routes_by_release.iter().filter(|(since, _)| *since <= checkout.release);
-        for (route, body) in supported.flat_map(|(_, routes)| *routes) {
-            let [old, new] = request_both(route, body);
-            assert!(!old.contains("\"error\""), "{route}: {old}");
-            assert_none_removed(&format!("{route}: {new}"), &json_keys(&old), &json_keys(&new));
-        }
-        let [old, new] = gates.map(|gate| {
-            let mut watch = EtcdClient::connect(gate);
-            watch.send("watch", r#"{"create_request":{"key":"YQ=="}}"#);
-            let created = watch.wait_for("\"created\"");
-            assert_eq!(redis_query(&mut gate.connect(), "SET a b"), Ok(()));
-            created + &watch.wait_for("\"events\"")
-        });
-        assert_none_removed("a watch", &json_keys(&old), &json_keys(&new));
-
-        if checkout.release >= Release::V0_9 {
-            for check in ["GET /livez", "GET /readyz"] {
-                let [old, new] = request_both(check, "");
-                assert_eq!(old, new, "{check}");
-            }
-        }
-        let [old, new] = request_both("GET /metrics", "");
-        assert_none_removed("/metrics", &line_names(&old), &line_names(&new));
-        for command in ["RAFT.METRICS", "INFO everything"] {
-            let [old, new]: [String; 2] = gates.map(|gate| {
-                redis_query(&mut gate.connect(), command).expect("the command should succeed")
-            });
-            assert_none_removed(command, &line_names(&old), &line_names(&new));
-        }
-        let [old, new] = gates.map(|gate| command_names(&mut gate.connect()));
-        assert_none_removed("COMMAND", &line_names(&old), &line_names(&new));
+fn gate_keeps_commands_routes_and_metrics_of_previous_release() {
+    let checkout = PreviousRelease::built();
+    // Each gate gets its own cluster, since both grant the same lease ids.
+    let deployments = [checkout.gate_binary(), binary_path("raft-gate")].map(|path| {
+        let cluster = Cluster::start(&ClusterSpec::SINGLE_NODE);
+        let gate = Gate::start_binary(&cluster, &path, &[]);
+        wait_until("the gate", || gate.output().contains("cluster_serves"));
+        (gate, cluster)
+    });
+    let gates = deployments.each_ref().map(|(gate, _)| gate);
+    let request_both = |route, body| {
+        gates.map(|gate| {
+            let mut client = EtcdClient::connect(gate);
+            client.send_request(route, "", body);
+            client.read_response()
+        })
+    };
+    for (route, body) in ROUTES {
+        let [old, new] = request_both(route, body);
+        assert!(!old.contains("\"error\""), "{route}: {old}");
+        assert_none_removed(&format!("{route}: {new}"), &json_keys(&old), &json_keys(&new));
     }
+    let [old, new] = gates.map(|gate| {
+        let mut watch = EtcdClient::connect(gate);
+        watch.send("watch", r#"{"create_request":{"key":"YQ=="}}"#);
+        let created = watch.wait_for("\"created\"");
+        assert_eq!(redis_query(&mut gate.connect(), "SET a b"), Ok(()));
+        created + &watch.wait_for("\"events\"")
+    });
+    assert_none_removed("a watch", &json_keys(&old), &json_keys(&new));
+
+    for check in ["GET /livez", "GET /readyz"] {
+        let [old, new] = request_both(check, "");
+        assert_eq!(old, new, "{check}");
+    }
+    let [old, new] = request_both("GET /metrics", "");
+    assert_none_removed("/metrics", &line_names(&old), &line_names(&new));
+    for command in ["RAFT.METRICS", "INFO everything"] {
+        let [old, new]: [String; 2] = gates.map(|gate| {
+            redis_query(&mut gate.connect(), command).expect("the command should succeed")
+        });
+        assert_none_removed(command, &line_names(&old), &line_names(&new));
+    }
+    let [old, new] = gates.map(|gate| command_names(&mut gate.connect()));
+    assert_none_removed("COMMAND", &line_names(&old), &line_names(&new));
 }

@@ -1,47 +1,42 @@
-//! Tests that a gate on a new cluster uses the cluster's feature level from its first command on.
+//! Tests a gate with a cluster that is new, or too old.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
-use std::time::Duration;
 
 use bytes::BytesMut;
-use raft_test_cluster::harness::{Cluster, ClusterSpec, assert_contains};
+use raft_model::feature_level::UPGRADE_ADVICE;
+use raft_test_cluster::harness::{Cluster, ClusterSpec, assert_contains, wait_until};
 use raft_wire::{ConnectionKind, DecodedFrame, FrameReader, ReplyBody};
 use redis::Value;
 
+use super::etcd::EtcdClient;
 use super::{Gate, redis_query};
 
-/// The number of status replies that the proxy rewrites to show a new leader without a feature
-/// level.
-const REWRITTEN_STATUS_COUNT: usize = 20;
-
-/// Starts a proxy for node 1 that prolongs the time before a new cluster has its feature level.
-fn start_proxy(cluster: &Cluster) -> SocketAddr {
+/// Starts a proxy for node 1 that makes it look like release 0.12 while `is_old` is set.
+fn start_proxy(cluster: &Cluster, is_old: Arc<AtomicBool>) -> SocketAddr {
     let node_addr = cluster.address(1);
     let address = SocketAddr::new(node_addr.0, cluster.allocate_port());
     let listener = TcpListener::bind(address).expect("the port is free");
-    let status_count = Arc::new(AtomicUsize::new(0));
     thread::spawn(move || {
         for gate in listener.incoming().flatten() {
-            let Ok(node) = TcpStream::connect(node_addr) else { return };
+            let Ok(node) = TcpStream::connect(node_addr) else { continue };
             let mut from = gate.try_clone().expect("failed to clone the descriptor");
             let mut to = node.try_clone().expect("failed to clone the descriptor");
             thread::spawn(move || io::copy(&mut from, &mut to).and(to.shutdown(Shutdown::Both)));
-            let status_count = Arc::clone(&status_count);
-            thread::spawn(move || forward_replies(node, gate, &status_count));
+            let is_old = is_old.load(Ordering::Relaxed);
+            thread::spawn(move || {
+                let result = forward_replies(node, &gate, is_old);
+                gate.shutdown(Shutdown::Both).and(result)
+            });
         }
     });
     address
 }
 
-fn forward_replies(
-    mut node: TcpStream,
-    mut gate: TcpStream,
-    status_count: &AtomicUsize,
-) -> io::Result<()> {
+fn forward_replies(mut node: TcpStream, mut gate: &TcpStream, is_old: bool) -> io::Result<()> {
     let mut reader = FrameReader::outbound(ConnectionKind::Client);
     let mut is_handshake_done = false;
     let mut buffer = [0; 4096];
@@ -49,9 +44,12 @@ fn forward_replies(
         reader.fill(&mut &buffer[..length], length)?;
         let mut out = BytesMut::new();
         if !is_handshake_done
-            && let Some(hello_reply) =
+            && let Some(mut hello_reply) =
                 reader.read_hello_reply().expect("the hello reply should be valid")
         {
+            if is_old {
+                hello_reply.party.features.highest = 12;
+            }
             hello_reply.encode(&mut out);
             is_handshake_done = true;
         }
@@ -60,10 +58,9 @@ fn forward_replies(
         {
             let Ok(DecodedFrame::Reply(mut reply)) = frame.decode() else { return Ok(()) };
             if let ReplyBody::Status(status) = &mut reply.body
-                && status_count.fetch_add(1, Ordering::Relaxed) < REWRITTEN_STATUS_COUNT
+                && is_old
             {
-                status.feature_level = 0;
-                status.role_for = Duration::ZERO;
+                status.feature_level = 12;
             }
             reply.encode(&mut out);
         }
@@ -78,14 +75,29 @@ fn query_info(gate: &Gate, section: &str) -> String {
 }
 
 #[test]
-fn command_waits_for_feature_level_of_new_leader() {
-    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
-    let proxy_addr = start_proxy(&cluster).to_string();
-    let mut gate = Gate::start_with(&cluster, &["--endpoints", &proxy_addr]);
-    assert_eq!(redis_query(&mut gate.connect(), "GET missing"), Ok(None::<String>));
-    assert_contains(&query_info(&gate, "stats"), &["keyspace_misses:1"]);
+fn gate_serves_nothing_until_old_cluster_is_upgraded() {
+    let mut cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let is_old = Arc::new(AtomicBool::new(true));
+    let proxy_addr = start_proxy(&cluster, Arc::clone(&is_old)).to_string();
+    let mut gate = Gate::start_with(&cluster, &["--endpoints", &proxy_addr, "--timeout", "1s"]);
+    gate.process.wait_for_outputs(&["cluster_outdated", "needed=13", UPGRADE_ADVICE]);
+    for command in ["GET a", "SET a b", "RPUSH a b"] {
+        let error = redis_query::<Value>(&mut gate.connect(), command).unwrap_err();
+        assert_contains(&error.to_string(), &[UPGRADE_ADVICE]);
+    }
+    let mut etcd = EtcdClient::connect(&gate);
+    for path in ["kv/range", "kv/put"] {
+        assert_contains(&etcd.call(path, r#"{"key":"YQ=="}"#), &[UPGRADE_ADVICE, "\"code\":14"]);
+    }
+    etcd.send_request("GET /health", "", "");
+    assert!(!etcd.read_response().contains("true"));
+    assert_eq!(cluster.client().get("a"), None);
+
+    cluster.node(1).shut_down();
+    is_old.store(false, Ordering::Relaxed);
+    cluster.start_node(1);
     gate.process.wait_for_output("cluster_serves");
-    assert!(!gate.output().contains("cluster_outdated"));
+    wait_until("a write", || redis_query(&mut gate.connect(), "SET a b") == Ok(()));
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::Command;
 
 use raft_test_cluster::harness::{
-    Cluster, ClusterSpec, Release, ReleaseCheckout, binary_path, repo_path, wait_for, wait_until,
+    Cluster, ClusterSpec, PreviousRelease, binary_path, repo_path, wait_for, wait_until,
 };
 use redis::{Commands, Connection, Value};
 use rustix::process::Signal;
@@ -209,39 +209,26 @@ fn with_permissions_gates_see_only_gates_of_same_user() {
 }
 
 #[test]
-#[ignore = "needs the git history and --full"]
-fn each_gate_is_its_own_master_until_nodes_are_upgraded() {
-    let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
-    cluster.append_config("[Gate]\nTimeout = 20s");
-    cluster.start_node_with_binary(1, &ReleaseCheckout::built(Release::V0_9).raft_binary());
-    let [mut first, mut second] = assert_each_is_own_master(&cluster, "upgrade the nodes");
-    cluster.node(1).shut_down();
-    cluster.start_node(1);
-    wait_until("one master", || first.master_and_peer_count() == second.master_and_peer_count());
-}
-
-#[test]
 #[ignore = "needs the git history"]
 fn sentinel_ports_of_both_versions_agree_on_the_master_and_keep_their_fields() {
-    for checkout in ReleaseCheckout::built_since(Release::V0_10) {
-        let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
-        let [mut old, mut current] = [checkout.gate_binary(), binary_path("raft-gate")]
-            .map(|path| Sentinel::start_binary(&cluster, &path, &["--timeout", "20s"]));
-        wait_until("one master", || {
-            let (master_port, peer_count) = old.master_and_peer_count();
-            peer_count == 1 && current.master_and_peer_count() == (master_port, 1)
+    let checkout = PreviousRelease::built();
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let [mut old, mut current] = [checkout.gate_binary(), binary_path("raft-gate")]
+        .map(|path| Sentinel::start_binary(&cluster, &path, &["--timeout", "20s"]));
+    wait_until("one master", || {
+        let (master_port, peer_count) = old.master_and_peer_count();
+        peer_count == 1 && current.master_and_peer_count() == (master_port, 1)
+    });
+    for command in ["SENTINEL MASTERS", "SENTINEL SENTINELS mymaster"] {
+        let [old_fields, new_fields] = [&mut old, &mut current].map(|sentinel| {
+            wait_for(command, || {
+                let reply =
+                    redis_query::<Vec<BTreeMap<String, String>>>(&mut sentinel.client, command);
+                reply.expect("the reply is a list of maps").pop()
+            })
         });
-        for command in ["SENTINEL MASTERS", "SENTINEL SENTINELS mymaster"] {
-            let [old_fields, new_fields] = [&mut old, &mut current].map(|sentinel| {
-                wait_for(command, || {
-                    let reply =
-                        redis_query::<Vec<BTreeMap<String, String>>>(&mut sentinel.client, command);
-                    reply.expect("the reply is a list of maps").pop()
-                })
-            });
-            let has_all_fields = old_fields.keys().all(|name| new_fields.contains_key(name));
-            assert!(has_all_fields, "{command}: {old_fields:?} became {new_fields:?}");
-        }
+        let has_all_fields = old_fields.keys().all(|name| new_fields.contains_key(name));
+        assert!(has_all_fields, "{command}: {old_fields:?} became {new_fields:?}");
     }
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use raft_model::MemberRole;
 use raft_test_cluster::harness::{
-    Cluster, ClusterSpec, EXPANDED_CONFIG_FILE, Process, Release, ReleaseCheckout, binary_path,
+    Cluster, ClusterSpec, EXPANDED_CONFIG_FILE, PreviousRelease, Process, binary_path,
     isolated_command, repo_path, wait_until, wait_with_timeout,
 };
 use rustix::process::Signal;
@@ -18,7 +18,7 @@ use rustix::process::Signal;
 use crate::membership::auto_join::{kill_and_wipe, wait_for_role};
 use crate::membership::members::voter_ids;
 
-const NEW_SETTINGS: &str = "[Cluster]\nAutoJoin = True\nMaxFeatureLevel = 9\n";
+const NEW_SETTINGS: &str = "[Cluster]\nAutoJoin = True\nMaxFeatureLevel = 13\n";
 
 /// How many further jobs must have run after each step.
 const JOBS_PER_STEP: usize = 5;
@@ -97,7 +97,7 @@ impl Deployment {
 #[test]
 #[ignore = "needs BullMQ, the git history and --full"]
 fn unattended_maintenance_loses_no_acknowledged_job() {
-    let release = ReleaseCheckout::built(Release::V0_8);
+    let release = PreviousRelease::built();
     let mut deployment = Deployment::start(&release.raft_binary());
     let current_binary = deployment.cluster.node_binary.clone();
 

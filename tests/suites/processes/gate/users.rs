@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::path::Path;
 
-use raft_test_cluster::harness::{Cluster, ClusterSpec, Release, ReleaseCheckout, binary_path};
+use raft_test_cluster::harness::{Cluster, ClusterSpec, PreviousRelease, binary_path};
 
 use super::{Gate, PythonWorker, etcd, kill_leaders};
 
@@ -41,9 +41,8 @@ fn users_are_confined_to_their_keys_across_leader_kills() {
 #[test]
 #[ignore = "needs redis-py and the git history"]
 fn users_are_confined_to_their_keys_through_old_gates() {
-    for checkout in ReleaseCheckout::built_since(Release::V0_4) {
-        assert_users_are_isolated(&checkout.gate_binary());
-    }
+    let checkout = PreviousRelease::built();
+    assert_users_are_isolated(&checkout.gate_binary());
 }
 
 fn assert_users_are_isolated(gate_binary: &Path) {

@@ -7,8 +7,7 @@
 use std::net::TcpStream;
 
 use raft_test_cluster::harness::{
-    ClusterSpec, DropRule, FaultInjector, Release, ReleaseCheckout, assert_contains, make_leader,
-    node_label,
+    ClusterSpec, DropRule, FaultInjector, assert_contains, make_leader, node_label,
 };
 use raft_wire::StatusRole;
 
@@ -157,33 +156,6 @@ fn recover_works_when_the_surviving_majority_lacks_a_reported_commit() {
         recover_from(cluster, &[2, 3]);
         cluster.client().put_until_acked("next", "value");
     });
-}
-
-#[test]
-#[ignore = "needs the git history and --full"]
-fn node_marked_regressed_by_0_10_recovers_in_rolling_upgrade() {
-    let old_binary = ReleaseCheckout::built(Release::V0_10).raft_binary();
-    for upgrade_order in [[3, 1, 2], [1, 2, 3]] {
-        let mut cluster = Cluster::new(&ClusterSpec::DEFAULT);
-        let current_binary = std::mem::replace(&mut cluster.node_binary, old_binary.clone());
-        cluster.start_all();
-        roll_back_node_3(&mut cluster, 1);
-        cluster.start_all();
-        cluster.node(3).expect_exit(6, &["regressed"]);
-        cluster.node_binary = current_binary;
-        for id in upgrade_order {
-            if cluster.is_running(id) {
-                cluster.node(id).shut_down();
-            }
-            cluster.start_node(id);
-            cluster.wait_for_status(id);
-            cluster.client().put_until_acked("upgraded", "value");
-        }
-        cluster.node(3).wait_for_outputs(&["regressed", "vote_restored"]);
-        make_leader(&cluster, 3);
-        wait_for_recovery(&cluster, &[CONVERGING, REJOINING, &["suspended"]].concat());
-        assert_eq!(count_keys(&cluster, "late"), KEY_COUNT);
-    }
 }
 
 #[test]

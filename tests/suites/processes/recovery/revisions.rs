@@ -5,11 +5,9 @@
 //! gate.
 
 use raft_test_cluster::harness::{
-    Cluster, ClusterSpec, Release, ReleaseCheckout, assert_contains, isolated_command,
-    json_string_field, number_after,
+    Cluster, ClusterSpec, assert_contains, json_string_field, number_after,
 };
 
-use crate::compatibility::upgrade::assert_same_state;
 use crate::gate::Gate;
 use crate::gate::etcd::EtcdClient;
 use crate::recovery::destroy_nodes;
@@ -95,20 +93,4 @@ fn recovered_cluster_continues_above_revisions_of_lost_majority() {
         put_repeatedly(&cluster, "new", 1) < revision + 100,
         "only the first start skips indexes"
     );
-}
-
-#[test]
-#[ignore = "needs the git history and --full"]
-fn restore_with_old_release_node_does_not_skip_indexes() {
-    let checkout = ReleaseCheckout::built(Release::V0_8);
-    let backup = concat!(env!("CARGO_MANIFEST_DIR"), "/data/versions/0.8-released/backup.snap");
-    let mut cluster = Cluster::new(&ClusterSpec::default());
-    cluster.start_node_with(1, &["--restore", backup]);
-    cluster.start_node_with(2, &["--restore", backup]);
-    let mut command = isolated_command(&checkout.raft_binary());
-    command.args(["-c", "raft.ini", "-n", "3", "--restore", backup]);
-    let _old_node = cluster.launch(command, "the old node");
-    assert!(put_repeatedly(&cluster, "new", 1) < 100_000);
-    cluster.node(1).wait_for_output("indexes_reused");
-    assert_same_state(&cluster);
 }

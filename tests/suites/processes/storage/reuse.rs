@@ -1,4 +1,4 @@
-//! Tests that nodes reuse their log segments, and only if they can no longer be downgraded.
+//! Tests that nodes reuse their log segments.
 
 use std::fs::File;
 use std::io::Read;
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use raft_test_cluster::harness::{
-    Cluster, ClusterSpec, Release, ReleaseCheckout, TestVolume, data_files, run, wait_until,
+    Cluster, ClusterSpec, PreviousRelease, TestVolume, data_files, run, wait_until,
 };
 use rustix::process::Signal;
 
@@ -72,16 +72,14 @@ fn documented_steps_remove_deleted_value_from_all_files() {
     assert_eq!(files_with(&directory, SECRET), [""; 0]);
 }
 
-/// Compacts a node's log many times at the feature level of 0.12, lets `crash` end the node, and
-/// starts 0.12 on its data.
+/// Lets a pinned node reuse its segments, lets `crash` end it, and starts the previous release on
+/// its data.
 fn downgrade_after(cluster: &mut Cluster, crash: impl FnOnce(&mut Cluster)) {
-    let old_build = ReleaseCheckout::built(Release::V0_12);
-    let setting = format!("Cluster.MaxFeatureLevel={}", Release::V0_12.feature_level());
+    let old_build = PreviousRelease::built();
+    let setting = format!("Cluster.MaxFeatureLevel={}", PreviousRelease::FEATURE_LEVEL);
     cluster.start_node_with(1, &["--set", &setting, "--set", "Storage.SegmentSize=16MiB"]);
     let values = Vec::from_iter((0..10).map(|round| write_and_compact(cluster, round)));
     crash(cluster);
-    let segments = data_files(cluster, 1, "log", "seg");
-    assert!(segments.len() < 5 && !segments.iter().any(is_reused), "{segments:?}");
     cluster.start_node_with_binary(1, &old_build.raft_binary());
     cluster.wait_for_leader();
     assert!(cluster.client().get("filler").as_ref() == values.last());

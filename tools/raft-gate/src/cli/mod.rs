@@ -217,8 +217,9 @@ fn serve(
     }
     GateCredentials { auth: auth.clone(), certificate: certificate.clone() }
         .spawn_watcher(sighup, config_file)?;
-    let required_level = if etcd.is_some() { cluster::ETCD_LEVEL } else { cluster::REDIS_LEVEL };
-    let cluster = Arc::new(ClusterInfo::new(required_level));
+    let cluster = Arc::new(ClusterInfo::default());
+    // Only the prober talks to a cluster that is too old, in order to report it.
+    let (prober_auth, auth) = (auth.clone(), auth.rejecting_old_nodes());
     let client_setup = (&options, &auth);
     // etcd clients get the file descriptors that neither the gate nor its Redis clients need.
     let used_fds = reserved_fds + if listeners.is_empty() { 0 } else { gate_config.max_clients };
@@ -257,7 +258,7 @@ fn serve(
     if let Some(detail) = fd_warning {
         gate_event!(FewDescriptors; detail);
     }
-    cluster::spawn_prober(cluster, options, auth, gate_config.require_login)?;
+    cluster::spawn_prober(cluster, options, prober_auth, gate_config.require_login)?;
     let result = server.run();
     crate::audit::log_summary();
     result

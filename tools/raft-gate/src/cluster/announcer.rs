@@ -5,7 +5,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, s
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
-use raft_client::{Client, ClientAuth, ClientError, Options, RejectionReason};
+use raft_client::{Client, ClientAuth, ClientError, Options};
 use raft_wire::{AdminRequest, Consistency, GateAnnouncement, GateInfo, GateRoster};
 
 pub(crate) const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(200);
@@ -16,7 +16,6 @@ const MIN_ANNOUNCE_INTERVAL: Duration = Duration::from_millis(5);
 /// How long a master waits until the leader knows that it stops or restarts.
 const DEPARTURE_TIMEOUT: Duration = Duration::from_millis(500);
 
-const OLD_LEADER_REASON: &str = "the leader is too old to list gates: upgrade the nodes";
 const UNAUTHENTICATED_REASON: &str =
     "permissions are on, and the gate has neither a certificate nor a valid token";
 
@@ -114,10 +113,6 @@ impl Announcer {
             self.announcement.rank = request.departure_rank.unwrap_or(self.announcement.rank);
             let is_master_confirmed = match self.fetch_roster(&mut client) {
                 Ok(roster) => self.apply_roster(roster),
-                Err(error) if is_permanent_error(&error) => {
-                    self.become_standalone(OLD_LEADER_REASON);
-                    true
-                }
                 Err(_) => {
                     failing_since = Some(first_attempt_at);
                     false
@@ -176,11 +171,6 @@ impl Announcer {
         self.known_gates = vec![self.announcement.gate.clone()];
         self.is_standalone = true;
     }
-}
-
-fn is_permanent_error(error: &ClientError) -> bool {
-    let ClientError::Refused(rejection) = error else { return false };
-    matches!(rejection.reason, RejectionReason::Node { code, .. } if !code.retry_safe())
 }
 
 #[cfg(test)]

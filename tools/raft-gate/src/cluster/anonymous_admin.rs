@@ -39,8 +39,7 @@ fn fetch_user_if_admin(client: &mut Client) -> Result<Option<String>, ClientErro
     let users = client.known_users(&[])?.answer;
     let Some(user) = users.client.filter(|_| users.is_enabled) else { return Ok(None) };
     // A user who may not change the membership is not an admin. Checking that first avoids the
-    // audit event that a denied `permissions()` call would cause. Nodes before version 0.8 don't
-    // support this request.
+    // audit event that a denied `permissions()` call would cause.
     let denial =
         client.admin_request(&AdminRequest::CheckPermission(IntendedAction::ChangeMembers));
     if denial.is_ok_and(|reason| !reason.is_empty()) {

@@ -19,6 +19,7 @@ use raft_client::{
 };
 use raft_model::NodeId;
 use raft_model::events::HealthCode;
+use raft_model::feature_level::UPGRADE_ADVICE;
 use raft_ops::metrics::Metric;
 use raft_wire::{HealthReason, StatusReply};
 
@@ -45,6 +46,8 @@ pub(crate) enum HealthError {
     LeaderUnconfirmed,
     #[error("{0}")]
     LeaderUnreachable(UnreachableLeader),
+    #[error("the cluster is too old for this gate. {}", UPGRADE_ADVICE)]
+    Outdated,
     #[error("the leader's disk is full")]
     DiskFull,
     #[error("on the leader, {0}")]

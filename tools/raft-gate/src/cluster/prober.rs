@@ -10,20 +10,20 @@ use std::time::{Duration, Instant};
 
 use raft_client::{Client, ClientAuth, ClientError, Options};
 use raft_model::Configuration;
-use raft_state::kv::FEATURE_LEVEL;
+use raft_model::feature_level::{MIN_FEATURE_LEVEL, UPGRADE_ADVICE};
 use raft_wire::{Consistency, StatusReply};
 
 use super::anonymous_admin::AdminCheck;
 use super::data_loss::DataLossDetector;
 use super::health::UnreachableLeader;
-use super::{ClusterInfo, HealthError, UPGRADE_HINT};
+use super::{ClusterInfo, HealthError};
 use crate::audit;
 use crate::exit::ExitReason;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The interval after a failed probe, while the feature level can still rise, and while a member is
-/// disconnected. It lets the gate notice a new leader, level or address quickly.
+/// The interval after a failed probe, while a new cluster has no feature level, and while a member is
+/// disconnected. It lets the gate notice a new leader or address quickly.
 const FAST_PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Spawns the prober thread, which runs until the process exits.
@@ -56,7 +56,7 @@ struct Prober {
 enum Availability {
     /// An unreachable leader needs another remedy than a missing one, so a change of it is logged.
     Unavailable(Option<UnreachableLeader>),
-    /// The cluster lacks the feature level that the gate needs.
+    /// The leader runs a release before 0.13.
     Outdated,
     Available,
 }
@@ -102,14 +102,18 @@ impl Prober {
 
     /// The status of the leader, if it can commit writes.
     fn probe(&mut self) -> Result<Box<StatusReply>, HealthError> {
-        let status = self.confirm_leader().and_then(|()| self.client.status());
+        let confirmed = self.confirm_leader();
+        if self.client.node_feature_level().is_some_and(|level| level < MIN_FEATURE_LEVEL) {
+            self.log_outdated_cluster();
+            return Err(HealthError::Outdated);
+        }
+        let status = confirmed.and_then(|()| self.client.status());
         let status = status
             .map_err(|error| HealthError::diagnose(&error, self.client.options(), &self.auth))?;
         self.cluster.update_quorum_size(&status.configuration);
-        self.cluster.update_id_and_level(&status);
+        self.cluster.update_id(&status);
         if has_host_names(&status.configuration) {
-            // Fetch the members' IP addresses, in case DNS is stale. Older nodes reject this
-            // request, and are then reached only by their host names.
+            // Fetch the members' IP addresses, in case DNS is stale. A failure leaves the names.
             drop(self.client.update_routes());
         }
         let Some(error) = HealthError::from_leader_status(&status) else { return Ok(status) };
@@ -124,8 +128,6 @@ impl Prober {
         // serves a linearizable read. This particular read needs no permission.
         match self.client.known_users(&[]) {
             Ok(response) => self.data_loss_detector.on_probe_success(response.read_index),
-            // Nodes before version 0.3 don't support users.
-            Err(error) if error.is_unsupported() => {}
             Err(error) => {
                 self.data_loss_detector.on_probe_error(&error);
                 return Err(error);
@@ -136,8 +138,8 @@ impl Prober {
 
     fn handle_success(&mut self, leader_status: &StatusReply) {
         self.cluster.health.record_success();
-        if self.cluster.is_level_known() {
-            self.log_availability_change(&leader_status.cluster_name);
+        if leader_status.feature_level > 0 {
+            self.log_available_cluster(leader_status);
         }
         if let Some(admin_check) = &mut self.admin_check {
             admin_check.run_if_due(&mut self.client);
@@ -146,9 +148,11 @@ impl Prober {
     }
 
     fn handle_failure(&mut self, error: HealthError, deadline: Instant) {
+        let is_logged = error == HealthError::Outdated;
         self.cluster.health.record_failure(error, deadline);
         let availability = Availability::Unavailable(self.cluster.health.unreachable_leader());
         if let Err(error) = self.cluster.health.check_writable()
+            && !is_logged
             && self.last_logged.as_ref() != Some(&availability)
         {
             gate_event!(ClusterWaits; reason:% = error);
@@ -156,22 +160,23 @@ impl Prober {
         }
     }
 
-    /// Logs whether the cluster is recent enough for the gate, if that has changed. `name` is the
-    /// cluster name that the leader reported.
-    fn log_availability_change(&mut self, name: &str) {
-        let level = self.cluster.level();
-        let needed = self.cluster.required_level;
-        let availability =
-            if level < needed { Availability::Outdated } else { Availability::Available };
-        if self.last_logged.as_ref() == Some(&availability) {
+    fn log_outdated_cluster(&mut self) {
+        if self.last_logged != Some(Availability::Outdated)
+            && let Ok(status) = self.client.status()
+        {
+            self.last_logged = Some(Availability::Outdated);
+            let (name, level) = (status.cluster_name.as_str(), status.feature_level);
+            let needed = MIN_FEATURE_LEVEL;
+            gate_event!(ClusterOutdated; name, level, needed, detail = UPGRADE_ADVICE);
+        }
+    }
+
+    fn log_available_cluster(&mut self, leader_status: &StatusReply) {
+        if self.last_logged.replace(Availability::Available) == Some(Availability::Available) {
             return;
         }
-        self.last_logged = Some(availability);
-        if level < needed {
-            gate_event!(ClusterOutdated; name, level, needed, detail = UPGRADE_HINT);
-        } else {
-            gate_event!(ClusterServes; name, level);
-        }
+        let (name, level) = (leader_status.cluster_name.as_str(), leader_status.feature_level);
+        gate_event!(ClusterServes; name, level);
         if let Some(expected) = self.expected_name.as_deref().filter(|expected| *expected != name) {
             let detail = "the nodes belong to another cluster than the one that raft.ini names";
             gate_event!(OtherCluster; name, expected, detail);
@@ -182,7 +187,7 @@ impl Prober {
         let has_disconnected_member = leader_status.peers.iter().any(|peer| !peer.connected);
         let may_change_address =
             has_disconnected_member && has_host_names(&leader_status.configuration);
-        if may_change_address || !self.cluster.has_level(FEATURE_LEVEL) {
+        if may_change_address || leader_status.feature_level == 0 {
             FAST_PROBE_INTERVAL
         } else {
             PROBE_INTERVAL

@@ -64,10 +64,8 @@ pub(super) fn to_etcd_error(error: ClientError) -> EtcdError {
 }
 
 impl CallContext {
-    /// Like [`to_etcd_error`], but takes the cluster's version and the client's authentication
-    /// method into account.
+    /// Like [`to_etcd_error`], but takes the client's authentication method into account.
     pub(super) fn map_error(&self, error: ClientError) -> EtcdError {
-        let error = self.api.cluster.add_upgrade_hint(error);
         let UserIdentity::Certificate(user) = &self.user else { return to_etcd_error(error) };
         // A client with a certificate has no token that it could renew, so `INVALID_AUTH_TOKEN`
         // would mislead it.

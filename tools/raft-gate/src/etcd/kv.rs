@@ -5,7 +5,7 @@
 use prost::Message;
 use raft_client::{AsyncClient, ClientError, ClientRequest, SequenceGuard};
 use raft_commands::etcd::error::{EtcdError, TIMED_OUT};
-use raft_commands::etcd::{self, EtcdResponse, Request};
+use raft_commands::etcd::{EtcdResponse, Request};
 use raft_state::kv::{Command, MAX_KEY_BYTES, Operation, SessionHeader};
 use raft_wire::{Consistency, ReplyBody};
 
@@ -168,12 +168,9 @@ impl CallContext {
     pub(super) async fn put(&self, request: PutRequest) -> Result<PutResponse, EtcdError> {
         let PutRequest { ref key, ref value, lease, prev_kv, ignore_value, ignore_lease } = request;
         let needs_state = lease != 0 || prev_kv || ignore_value || ignore_lease;
-        // A cluster below the feature level for etcd would execute a plain put, but reject all
-        // other calls. So the put takes the regular path there, and is rejected too.
-        let is_plain = !needs_state && self.api.cluster.has_level(etcd::MIN_FEATURE_LEVEL);
         // Only the node's executor produces etcd's errors for an invalid key.
         let is_valid_key = (1..=MAX_KEY_BYTES as usize).contains(&key.len());
-        if is_plain && is_valid_key {
+        if !needs_state && is_valid_key {
             return self.plain_put(key, value).await;
         }
         let put = RequestOp { request_put: Some(request), ..RequestOp::default() };

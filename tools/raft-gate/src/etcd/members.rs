@@ -239,7 +239,7 @@ impl CallContext {
         if !health.has_reached_leader() {
             return Err(unavailable("the gate hasn't reached the leader yet"));
         }
-        self.check_feature_level()
+        Ok(())
     }
 
     /// Succeeds if [`CallContext::check_member`] does, and the leader lacks neither disk space nor memory.
@@ -263,17 +263,8 @@ impl CallContext {
             Err(error) => return Err(unavailable(error)),
         }
         let leader = self.leader_status().await?;
-        self.check_feature_level()?;
         self.check_local_node(&leader).await?;
         Ok(leader)
-    }
-
-    /// Succeeds unless the cluster is too old for etcd's calls. The error then says how to upgrade it.
-    fn check_feature_level(&self) -> Result<(), EtcdError> {
-        match self.api.cluster.upgrade_hint() {
-            Some(hint) => Err(unavailable(hint)),
-            None => Ok(()),
-        }
     }
 
     async fn leader_status(&self) -> Result<StatusReply, EtcdError> {

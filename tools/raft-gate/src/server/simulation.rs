@@ -7,7 +7,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::EventLoop;
-use crate::cluster::{ClusterInfo, REDIS_LEVEL};
+use crate::cluster::ClusterInfo;
 use crate::redis::gate::{ClockReading, Gate, GateSettings};
 use crate::redis::io::Io;
 use crate::redis::upstream::{DispatcherFactory, Upstream};
@@ -36,7 +36,7 @@ impl<I: Io> EventLoop<I> {
         };
         let gate = Gate::new(settings, now).with_seed(rng.random());
         let factory = DispatcherFactory::seeded(options, rng.random(), leader_probe);
-        let cluster = Arc::new(ClusterInfo::with_known_level(REDIS_LEVEL, REDIS_LEVEL));
+        let cluster = Arc::new(ClusterInfo::default());
         EventLoop::new(io, gate, (options, auth), factory, usize::MAX, cluster)
     }
 

@@ -2,12 +2,9 @@
 //! `without_cluster` is a shell command to run before the gate; `true` does nothing.
 
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::os::unix::net::{UnixDatagram, UnixStream};
 
-use bytes::BytesMut;
-use raft_model::{Incarnation, Member, NodeId};
-use raft_wire::{FrameReader, HelloReply, HelloResult, PeerInfo, Recipient, VersionRange};
 use rustix::process::Signal;
 
 use crate::support::lone_node::{BootstrapMode, free_port, start_with_config};
@@ -94,47 +91,6 @@ fn logs_events_as_json() {
     assert!(output.contains("\"event\":\"serving\",\"redis\":\"127.0.0.1:"), "{output}");
     assert!(output.lines().all(|line| line.starts_with("{\"v\":1,") && line.ends_with('}')));
     assert!(output.contains("\"event\":\"stopped\",\"code\":0"), "{output}");
-}
-
-/// Responds to node 1's hello as an empty node 2 of version 0.1 would. Returns the connection.
-fn accept_as_old_node(listener: &TcpListener) -> TcpStream {
-    listener.set_nonblocking(true).unwrap();
-    let (mut stream, _) = wait_for("node 1 to connect", || listener.accept().ok());
-    stream.set_nonblocking(true).unwrap();
-    let mut reader = FrameReader::inbound();
-    let hello = wait_for("its hello", || {
-        reader.fill(&mut stream, usize::MAX).unwrap();
-        reader.read_hello().unwrap()
-    });
-    let member = Some(Member { id: NodeId::new(2).unwrap(), incarnation: Incarnation(2) });
-    let peer_info =
-        PeerInfo { member, features: VersionRange { lowest: 0, highest: 1 }, ..hello.party };
-    let result = HelloResult::Accepted { protocol: 1, feature_level: 1 };
-    let recipient = Recipient { id: NodeId::new(1), incarnation: None };
-    let mut reply_bytes = BytesMut::new();
-    HelloReply { party: peer_info, to: recipient, purpose: hello.purpose, verdict: result }
-        .encode(&mut reply_bytes);
-    stream.write_all(&reply_bytes).unwrap();
-    stream
-}
-
-#[test]
-fn cluster_with_lower_feature_level_must_be_upgraded() {
-    let old_node = TcpListener::bind("127.0.0.1:0").unwrap();
-    let port = old_node.local_addr().unwrap().port();
-    let learner = format!("[Node.B]\nHost = 127.0.0.1\nPort = {port}\nRole = learner\n");
-    let config = config_text(free_port(), "Node2 = B\n", &learner);
-    // Without a fixed id, a node in memory wouldn't wait for the learner.
-    let config = config
-        .replace("Name = test\n", "Name = test\nClusterId = 00000000000000000000000000000007\n");
-    start_with_config(&config, BootstrapMode::AllNodes);
-    let _connection = accept_as_old_node(&old_node);
-    let mut gate = GateProcess::start(&config, &[]);
-    gate.wait_for_output("cluster_outdated");
-    for command in ["INCR counter", "RPUSH list a"] {
-        let reply = gate.connect().call(command);
-        assert!(reply.starts_with("-ERR the cluster must be upgraded: run raft "), "{reply}");
-    }
 }
 
 #[test]

@@ -3,6 +3,7 @@
 mod safety;
 mod validation;
 
+use raft_model::feature_level::MIN_FEATURE_LEVEL;
 use raft_state::machine::checkpoint::FEATURE_LEVEL;
 
 use super::*;
@@ -18,7 +19,7 @@ fn new_handshaker(member: Member, boot: u64) -> Handshaker {
         restore_snapshot: None,
         address: format!("host{}:3111", member.id),
         is_in_memory: false,
-        feature_level: FEATURE_LEVEL,
+        feature_levels: VersionRange { lowest: MIN_FEATURE_LEVEL, highest: FEATURE_LEVEL },
         join_only: false,
     })
 }

@@ -1,6 +1,8 @@
 //! Tests each of the checks that validate a hello.
 
+use raft_model::feature_level::{MIN_FEATURE_LEVEL, UPGRADE_ADVICE};
 use raft_model::{Incarnation, MemberInfo, MemberRole, PeerMatch};
+use raft_state::machine::checkpoint::FEATURE_LEVEL;
 
 use super::new_handshaker;
 use crate::connections::handshake::*;
@@ -35,7 +37,7 @@ fn member_state(members: &Configuration, last_index: u64) -> LocalState<'_> {
         last_log_id: LogId::new(Term(4), Index(last_index)),
         latest_config: Some((Index(1), members)),
         committed_config: Some((Index(1), members)),
-        feature_level: 1,
+        feature_level: FEATURE_LEVEL,
         is_stopping: false,
         is_peer_in_doubt: false,
         does_peer_check_itself: false,
@@ -63,12 +65,57 @@ fn a_member_is_admitted_in_both_directions() {
     let hello = node2.build_hello(NodeId::new(1), &local);
     assert_eq!(node1.check_hello(&hello, &local), Ok(PeerRelation::SameCluster));
     let reply = node1.build_reply(&hello, &local, None);
-    assert!(matches!(reply.verdict, HelloResult::Accepted { protocol: 1, feature_level: 1 }));
+    assert!(matches!(
+        reply.verdict,
+        HelloResult::Accepted { protocol: 1, feature_level: FEATURE_LEVEL }
+    ));
     let id = NodeId::new(1).unwrap();
     let accepted = node2.check_reply(Some(id), &reply, &local);
     assert_eq!(accepted, Ok((member(1, 100), PeerRelation::SameCluster)));
     let wrong_node = node2.check_reply(NodeId::new(3), &reply, &local);
     assert_eq!(wrong_node.unwrap_err().code, HelloRejection::WRONG_NODE);
+}
+
+#[test]
+fn node_excludes_older_levels_from_its_hello_until_the_cluster_has_left_them() {
+    let members = members();
+    let announced = |feature_level| {
+        let local = LocalState { feature_level, ..member_state(&members, 20) };
+        handshaker(2).build_hello(NodeId::new(1), &local).party.features
+    };
+    for level in 0..MIN_FEATURE_LEVEL {
+        assert!(!announced(level).contains(level), "release 0.13 would admit it at {level}");
+        assert!(announced(MIN_FEATURE_LEVEL).contains(level), "a lagging 0.13 would reject it");
+    }
+}
+
+#[test]
+fn nodes_with_old_data_admit_each_other() {
+    let members = members();
+    let local = LocalState { feature_level: 1, ..member_state(&members, 20) };
+    let hello = handshaker(2).build_hello(NodeId::new(1), &local);
+    assert_eq!(handshaker(1).check_release(&hello.party), Ok(()));
+    assert_eq!(handshaker(1).check_hello(&hello, &local), Ok(PeerRelation::SameCluster));
+}
+
+#[test]
+fn reply_of_older_cluster_is_rejected_with_advice() {
+    let members = members();
+    let local = member_state(&members, 20);
+    let hello = handshaker(2).build_hello(NodeId::new(1), &local);
+    let check = |highest, code: Option<HelloRejection>| {
+        let rejection = code.map(|code| reject(code, String::new()));
+        let mut reply = handshaker(1).build_reply(&hello, &local, rejection.as_ref());
+        reply.party.features.highest = highest;
+        let result = handshaker(2).check_upgrade_path(&reply);
+        result.map_err(|error| error.message.contains(UPGRADE_ADVICE))
+    };
+    let (too_old, level_error) = (MIN_FEATURE_LEVEL - 1, Some(HelloRejection::FEATURE_LEVEL));
+    assert_eq!(check(too_old, None), Err(true));
+    assert_eq!(check(too_old, Some(HelloRejection::REGRESSED)), Err(true));
+    assert_eq!(check(MIN_FEATURE_LEVEL, level_error), Err(true));
+    assert_eq!(check(MIN_FEATURE_LEVEL, None), Ok(()));
+    assert_eq!(check(FEATURE_LEVEL + 1, level_error), Ok(()), "this node is the older one");
 }
 
 #[test]

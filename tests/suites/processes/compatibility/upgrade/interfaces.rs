@@ -1,4 +1,4 @@
-//! Checks that the public interfaces of each past release still work: its example programs, wire
+//! Checks that the public interfaces of the previous release still work: its example programs, wire
 //! messages, command lines and monitoring names.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,8 +6,8 @@ use std::fs;
 use std::path::Path;
 
 use raft_test_cluster::harness::{
-    Cluster, ClusterSpec, ProcessOutput, Release, ReleaseCheckout, binary_path, isolated_command,
-    run, wait_until,
+    Cluster, ClusterSpec, PreviousRelease, ProcessOutput, binary_path, isolated_command, run,
+    wait_until,
 };
 
 use crate::archive::corruption::unpack_fixture_archive;
@@ -29,9 +29,8 @@ pub(crate) fn assert_none_removed(
 
 #[test]
 #[ignore = "needs the git history and --full"]
-fn programs_written_for_past_releases_still_compile() {
-    ReleaseCheckout::unpacked_since(Release::V0_1)
-        .for_each(ReleaseCheckout::check_api_compatibility);
+fn programs_written_for_previous_release_still_compile() {
+    PreviousRelease::unpacked().check_api_compatibility();
 }
 
 /// Returns the example messages in `markdown` by name, each as a list of hex strings.
@@ -49,22 +48,14 @@ fn parse_wire_vectors(markdown: &str) -> BTreeMap<&str, Vec<&str>> {
 
 #[test]
 #[ignore = "needs the git history"]
-fn wire_vectors_match_past_releases() {
+fn wire_vectors_match_previous_release() {
     let current = parse_wire_vectors(include_str!("../../../../data/wire-vectors.md"));
-    for old_build in ReleaseCheckout::unpacked_since(Release::V0_1) {
-        let paths: &[&str] = if old_build.release >= Release::V0_11 {
-            &["tests/data/wire-vectors.md"]
-        } else if old_build.release > Release::V0_1 {
-            &["docs/wire-protocol.md", "tests/wire-vectors.md"]
-        } else {
-            &["docs/wire-protocol.md"]
-        };
-        let released: String = paths.iter().map(|path| old_build.read_source(path)).collect();
-        let released = parse_wire_vectors(&released);
-        assert!(released.len() > 50, "{:?}", released.keys());
-        for (name, bytes) in released {
-            assert_eq!(current.get(name), Some(&bytes), "{name}");
-        }
+    let old_build = PreviousRelease::unpacked();
+    let released = old_build.read_source("tests/data/wire-vectors.md");
+    let released = parse_wire_vectors(&released);
+    assert!(released.len() > 50, "{:?}", released.keys());
+    for (name, bytes) in released {
+        assert_eq!(current.get(name), Some(&bytes), "{name}");
     }
 }
 
@@ -84,28 +75,12 @@ fn documented_names<'a>(page: &'a str, heading: &str) -> BTreeSet<&'a str> {
 #[ignore = "needs the git history"]
 fn node_and_gate_events_keep_their_names() {
     let current = include_str!("../../../../../docs/guide/reference/events.md");
-    for old_build in ReleaseCheckout::unpacked_since(Release::V0_4) {
-        if old_build.release >= Release::V0_11 {
-            let released = old_build.read_source("docs/guide/reference/events.md");
-            for program in ["Node", "Audit", "Trace", "Supervisor", "Gate"] {
-                let heading = format!("{program} events");
-                let [old, new] = [&*released, current].map(|page| documented_names(page, &heading));
-                assert_none_removed(&heading, &old, &new);
-            }
-            continue;
-        }
-        let released = old_build.read_source("docs/monitoring.md");
-        for (old_heading, headings) in [
-            ("Events", &["Node events", "Audit events", "Trace events"][..]),
-            ("Events of raft-gate", &["Gate events", "Audit events"]),
-        ] {
-            let names = headings.iter().flat_map(|heading| documented_names(current, heading));
-            assert_none_removed(
-                old_heading,
-                &documented_names(&released, old_heading),
-                &names.collect(),
-            );
-        }
+    let old_build = PreviousRelease::unpacked();
+    let released = old_build.read_source("docs/guide/reference/events.md");
+    for program in ["Node", "Audit", "Trace", "Supervisor", "Gate"] {
+        let heading = format!("{program} events");
+        let [old, new] = [&*released, current].map(|page| documented_names(page, &heading));
+        assert_none_removed(&heading, &old, &new);
     }
 }
 
@@ -148,20 +123,17 @@ fn compare_options(programs: [&Path; 2], command: &[&str]) -> usize {
 #[test]
 #[ignore = "needs the git history"]
 fn programs_keep_their_commands_and_options() {
-    for old_build in ReleaseCheckout::built_since(Release::V0_1) {
-        compare_options([&old_build.raft_binary(), &binary_path("raft")], &[]);
-        let old_ctl = old_build.raft_binary().with_file_name("raft-ctl");
-        let command_count = compare_options([&old_ctl, &binary_path("raft-ctl")], &[]);
-        assert!(command_count > 50, "only {command_count} commands were found");
-        if old_build.release > Release::V0_1 {
-            compare_options([&old_build.gate_binary(), &binary_path("raft-gate")], &[]);
-        }
-    }
+    let old_build = PreviousRelease::built();
+    compare_options([&old_build.raft_binary(), &binary_path("raft")], &[]);
+    let old_ctl = old_build.raft_binary().with_file_name("raft-ctl");
+    let command_count = compare_options([&old_ctl, &binary_path("raft-ctl")], &[]);
+    assert!(command_count > 50, "only {command_count} commands were found");
+    compare_options([&old_build.gate_binary(), &binary_path("raft-gate")], &[]);
 }
 
 /// Commands without side effects, so that the old and the current `raft-ctl` can both run them on
-/// the same cluster.
-const QUERIES_SINCE_0_1: &[&str] = &[
+/// the same cluster. `archive/upgrade.rs` compares `backup base`.
+const QUERIES: &[&str] = &[
     "get greeting nothing",
     "get",
     "put greeting hello --dry-run",
@@ -197,17 +169,15 @@ const QUERIES_SINCE_0_1: &[&str] = &[
     "meta show data/1",
     "repair plan data/1",
     "recover survey data/1",
-];
-
-/// Queries that version 0.1 doesn't have.
-const QUERIES_AFTER_0_1: &[&str] =
-    &["du", "events --level info", "explain", "log-level", "user ls", "user whoami", "role ls"];
-
-/// Queries added in version 0.8.
-const QUERIES_SINCE_0_8: &[&str] = &["history greeting", "get greeting --at 1"];
-
-/// Queries added in version 0.9.
-const QUERIES_SINCE_0_9: &[&str] = &[
+    "du",
+    "events --level info",
+    "explain",
+    "log-level",
+    "user ls",
+    "user whoami",
+    "role ls",
+    "history greeting",
+    "get greeting --at 1",
     "report",
     "get --escaped greeting",
     "backup ls archive",
@@ -215,10 +185,6 @@ const QUERIES_SINCE_0_9: &[&str] = &[
     "backup export archive",
     "backup verify archive",
     "backup restore archive restored.snap --force",
-];
-
-/// Queries and output formats added in version 0.10. `archive/upgrade.rs` compares `backup base`.
-const QUERIES_SINCE_0_10: &[&str] = &[
     "backup log archive --replay",
     "backup export archive --timeline 1 --all-databases --expired ever",
     "backup verify archive --since @0",
@@ -229,20 +195,12 @@ const QUERIES_SINCE_0_10: &[&str] = &[
     "log wire received",
     "snapshot show restored.snap --keys",
     "snapshot show restored.snap --values",
-];
-
-/// Queries and spellings added in version 0.11.
-const QUERIES_SINCE_0_11: &[&str] = &[
     "GET greeting",
     "get --prefix greet",
     "del --prefix greet --dry-run",
     "member list",
     "log dump data/1 --offsets",
     "log tail data/1 --offsets",
-];
-
-/// Queries and spellings added in version 0.12.
-const QUERIES_SINCE_0_12: &[&str] = &[
     "log dump data/1 --term 1 --type bootstrap --type checkpoint",
     "log show data/1 1,000",
     "log diff 1 data/1",
@@ -254,7 +212,7 @@ const QUERIES_SINCE_0_12: &[&str] = &[
 
 /// Writes both directions of a recorded connection to the files `sent` and `received`, for `log wire`.
 fn write_captures(cluster: &Cluster) {
-    let recording = include_str!("../../../../data/versions/0.10-released/wire.txt");
+    let recording = include_str!("../../../../data/versions/0.13/wire.txt");
     for (file, prefix) in [("sent", "0 > "), ("received", "0 < ")] {
         let hex: String = recording.lines().filter_map(|line| line.strip_prefix(prefix)).collect();
         let bytes: Vec<u8> = (0..hex.len())
@@ -272,10 +230,6 @@ fn write_captures(cluster: &Cluster) {
 const SLOW_SYNC_SENSITIVE_QUERIES: [&str; 6] =
     ["status", "health", "metrics", "events", "explain", "report"];
 
-/// On a single node, releases before 0.9 retry this command until their timeout, so they get a
-/// short one. On a busy host, it may expire before any response arrives.
-const QUERY_RETRIED_UNTIL_TIMEOUT: &str = "transfer-leader";
-
 /// Returns all object keys in the given JSON lines.
 pub(crate) fn json_keys(json: &str) -> BTreeSet<&str> {
     json.match_indices("\":").filter_map(|(offset, _)| json[..offset].rsplit('"').next()).collect()
@@ -291,44 +245,23 @@ fn known_json_keys(json: &str) -> BTreeSet<&str> {
 #[test]
 #[ignore = "needs the git history"]
 fn raft_ctl_keeps_its_exit_codes_and_json_keys() {
-    for old_build in ReleaseCheckout::built_since(Release::V0_1) {
-        let cluster = Cluster::start(&ClusterSpec::SINGLE_NODE);
-        cluster.client().put_until_acked("greeting", "hello");
-        let mut setup_commands = vec!["--client-id job --seq 1 incr counted"];
-        let mut queries = QUERIES_SINCE_0_1.to_vec();
-        if old_build.release > Release::V0_1 {
-            setup_commands.extend([
-                "role set all --admin",
-                "user add ann --role all",
-                "user token ann",
-            ]);
-            queries.extend(QUERIES_AFTER_0_1);
-        }
-        if old_build.release >= Release::V0_8 {
-            setup_commands.push("role set operator --monitor --backup");
-            queries.extend(QUERIES_SINCE_0_8);
-        }
-        if old_build.release >= Release::V0_9 {
-            unpack_fixture_archive(&cluster);
-            queries.extend(QUERIES_SINCE_0_9);
-        }
-        if old_build.release >= Release::V0_10 {
-            write_captures(&cluster);
-            queries.extend(QUERIES_SINCE_0_10);
-        }
-        if old_build.release >= Release::V0_11 {
-            queries.extend(QUERIES_SINCE_0_11);
-        }
-        if old_build.release >= Release::V0_12 {
-            cluster.write_remote_config();
-            queries.extend(QUERIES_SINCE_0_12);
-        }
-        for command in setup_commands {
-            run_old_ctl(old_build, &cluster, command).expect_code(0);
-        }
-        for query in queries {
-            assert_same_code_and_keys(old_build, &cluster, query);
-        }
+    let old_build = PreviousRelease::built();
+    let cluster = Cluster::start(&ClusterSpec::SINGLE_NODE);
+    cluster.client().put_until_acked("greeting", "hello");
+    unpack_fixture_archive(&cluster);
+    write_captures(&cluster);
+    cluster.write_remote_config();
+    for command in [
+        "--client-id job --seq 1 incr counted",
+        "role set all --admin",
+        "user add ann --role all",
+        "user token ann",
+        "role set operator --monitor --backup",
+    ] {
+        run_old_ctl(old_build, &cluster, command).expect_code(0);
+    }
+    for query in QUERIES {
+        assert_same_code_and_keys(old_build, &cluster, query);
     }
 }
 
@@ -336,31 +269,28 @@ fn raft_ctl_keeps_its_exit_codes_and_json_keys() {
 #[test]
 #[ignore = "needs the git history"]
 fn log_replay_keeps_its_json_keys() {
-    for old_build in ReleaseCheckout::built_since(Release::V0_10) {
-        let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
-        let setting = format!("Cluster.MaxFeatureLevel={}", old_build.release.feature_level());
-        cluster.start_node_with(1, &["--set", &setting]);
-        cluster.client().put_until_acked("greeting", "hello");
-        for command in [
-            "--client-id job --seq 1 incr counted",
-            "role set all --admin",
-            "user add ann --role all",
-            "log dump data/1 --replay",
-        ] {
-            run_old_ctl(old_build, &cluster, command).expect_code(0);
-        }
-        assert_same_code_and_keys(old_build, &cluster, "log dump data/1 --replay");
+    let old_build = PreviousRelease::built();
+    let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
+    let setting = format!("Cluster.MaxFeatureLevel={}", PreviousRelease::FEATURE_LEVEL);
+    cluster.start_node_with(1, &["--set", &setting]);
+    cluster.client().put_until_acked("greeting", "hello");
+    for command in [
+        "--client-id job --seq 1 incr counted",
+        "role set all --admin",
+        "user add ann --role all",
+        "log dump data/1 --replay",
+    ] {
+        run_old_ctl(old_build, &cluster, command).expect_code(0);
     }
+    assert_same_code_and_keys(old_build, &cluster, "log dump data/1 --replay");
 }
 
-fn run_old_ctl(old_build: &ReleaseCheckout, cluster: &Cluster, line: &str) -> ProcessOutput {
-    let is_retried = line.starts_with(QUERY_RETRIED_UNTIL_TIMEOUT);
-    let timeout = if is_retried { ["--timeout", "1s"] } else { LONG_TIMEOUT_ARGS };
-    run(old_build.raft_ctl(cluster).args(line.split(' ')).args(timeout))
+fn run_old_ctl(old_build: &PreviousRelease, cluster: &Cluster, line: &str) -> ProcessOutput {
+    run(old_build.raft_ctl(cluster).args(line.split(' ')).args(LONG_TIMEOUT_ARGS))
 }
 
 #[track_caller]
-fn assert_same_code_and_keys(old_build: &ReleaseCheckout, cluster: &Cluster, query: &str) {
+fn assert_same_code_and_keys(old_build: &PreviousRelease, cluster: &Cluster, query: &str) {
     let line = format!("{query} --json");
     wait_until(&format!("the same code and keys for {query}"), || {
         let (released, current) = (run_old_ctl(old_build, cluster, &line), cluster.try_ctl(&line));
@@ -368,7 +298,7 @@ fn assert_same_code_and_keys(old_build: &ReleaseCheckout, cluster: &Cluster, que
         let is_compatible = released.code == current.code
             && known_json_keys(&released.stdout).is_subset(&json_keys(&current.stdout));
         let may_vary = SLOW_SYNC_SENSITIVE_QUERIES.iter().any(|name| query.starts_with(name));
-        assert!(is_compatible || may_vary || query == QUERY_RETRIED_UNTIL_TIMEOUT);
+        assert!(is_compatible || may_vary);
         is_compatible
     });
 }

@@ -1,33 +1,24 @@
-//! Tests of rolling upgrades from each past release, while clients of both versions use the
-//! cluster. `gate/compatibility.rs` does the same with users and the gate.
+//! Tests of rolling upgrades from the previous release, while clients of both versions use the
+//! cluster. `gate/compatibility.rs` does the same with users and the gate, and `older_clusters.rs`
+//! starts from the data of earlier releases.
 //!
 //! The cluster's feature level rises only when all nodes support the higher level.
 
 pub(crate) mod interfaces;
 mod max_feature_level;
+mod older_clusters;
 
-use raft_client::{ClientError, RejectionReason};
-use raft_state::kv::{Action, FEATURE_LEVEL, TransactionBuilder};
+use raft_state::kv::FEATURE_LEVEL;
 use raft_test_cluster::harness::{
-    Cluster, ClusterSpec, NO_LOG_RETENTION, ProcessOutput, Release, ReleaseCheckout,
-    assert_contains, isolated_command, make_leader, run, wait_for, wait_until,
+    Cluster, ClusterSpec, NO_LOG_RETENTION, PreviousRelease, make_leader, run, wait_for,
 };
-use raft_wire::RejectionCode;
 
-use crate::ctl::collections::{self, ALL_TYPES_EXPORT, export, import};
-use crate::identity::wait_for_health;
 use crate::load::Load;
 use crate::membership::bootstrap::wait_for_feature_level;
 
-/// A transaction that needs a higher feature level than version 0.1 has.
-const NEWER_LEVEL_TXN: &str = "if version(greeting) >= 1; then put newer yes";
-
-/// An import record with a collection, which needs version 0.8 or later.
-const LIST_RECORD: &str = r#"{"key":"list","type":"list","elements":["a"]}"#;
-
-/// The `raft-ctl` of a past release, and the number of writes that it has made.
+/// The `raft-ctl` of the previous release, and the number of writes that it has made.
 struct OldClient<'a> {
-    build: &'a ReleaseCheckout,
+    build: &'a PreviousRelease,
     write_count: u32,
 }
 
@@ -69,35 +60,6 @@ impl OldClient<'_> {
         let output = self.ctl(cluster, &["--client-id", "shared", "--seq", "1", "incr", "shared"]);
         assert_eq!(output.trim_end(), sum.to_string());
     }
-}
-
-/// Sends a write that needs a higher feature level than version 0.1 has. Returns the reason if it
-/// is rejected.
-fn try_newer_write(cluster: &Cluster) -> Option<RejectionReason> {
-    let mut builder = TransactionBuilder::default();
-    builder.then_do(&Action::Replace { key: b"newest", value: b"yes" });
-    let transaction = builder.transaction().expect("the transaction is within the size limit");
-    match cluster.retrying_client().transact(&transaction) {
-        Err(ClientError::Refused(rejection)) => Some(rejection.reason),
-        Err(ClientError::Unknown(error)) => {
-            panic!("unknown outcome without a leader failure: {error}")
-        }
-        Ok(_) => None,
-    }
-}
-
-/// Runs `NEWER_LEVEL_TXN` with the current `raft-ctl`.
-fn run_newer_txn(cluster: &Cluster) -> ProcessOutput {
-    run(cluster.ctl_command("txn --json").arg(NEWER_LEVEL_TXN))
-}
-
-#[track_caller]
-fn assert_newer_commands_rejected(cluster: &Cluster) {
-    assert_contains(&run_newer_txn(cluster).expect_code(2), &["\"unsupported\""]);
-    let reason = try_newer_write(cluster);
-    let is_unsupported =
-        matches!(reason, Some(RejectionReason::Node { code: RejectionCode::Unsupported, .. }));
-    assert!(is_unsupported, "{reason:?}");
 }
 
 /// Checks that all nodes have the same state hash at a checkpoint that covers all entries committed
@@ -155,11 +117,8 @@ fn restart_from_snapshot(
 
 #[test]
 #[ignore = "needs the git history"]
-fn rolling_upgrade_enables_new_commands_only_after_last_node() {
-    ReleaseCheckout::built_since(Release::V0_1).for_each(check_rolling_upgrade);
-}
-
-fn check_rolling_upgrade(build: &ReleaseCheckout) {
+fn rolling_upgrade_raises_the_level_only_after_last_node() {
+    let build = PreviousRelease::built();
     // The long election timeout keeps the leader stable while a request is in flight.
     let mut cluster =
         Cluster::new(&ClusterSpec { election_timeout: "2s", ..ClusterSpec::default() });
@@ -190,20 +149,12 @@ fn check_rolling_upgrade(build: &ReleaseCheckout) {
             assert_same_state(&cluster);
             assert_eq!(
                 cluster.wait_for_status(leader).feature_level,
-                build.release.feature_level()
+                PreviousRelease::FEATURE_LEVEL
             );
-            let has_collections = build.release >= Release::V0_8;
-            assert_eq!(import(&cluster, LIST_RECORD).code, if has_collections { 0 } else { 2 });
-            if build.release == Release::V0_1 {
-                assert_newer_commands_rejected(&cluster);
-            }
         }
     }
     restart_from_snapshot(&mut cluster, &old_client, 3, NodeVersion::Current, 1);
     wait_for_feature_level(&cluster, FEATURE_LEVEL);
-    wait_until("the new commands", || try_newer_write(&cluster).is_none());
-    run_newer_txn(&cluster).expect_code(0);
-    import(&cluster, LIST_RECORD).expect_code(0);
     assert_same_state(&cluster);
     old_client.run_all_commands(&cluster);
     old_client.share_session_of_current_client(&cluster);
@@ -213,7 +164,7 @@ fn check_rolling_upgrade(build: &ReleaseCheckout) {
 
     cluster.node(1).shut_down();
     cluster.start_node_with_binary(1, &build.raft_binary());
-    if build.release.feature_level() < FEATURE_LEVEL {
+    if PreviousRelease::FEATURE_LEVEL < FEATURE_LEVEL {
         // From now on, an old node exits at startup without changing anything.
         assert_eq!(cluster.node(1).wait(), 78);
     } else {
@@ -227,99 +178,18 @@ fn check_rolling_upgrade(build: &ReleaseCheckout) {
 #[test]
 #[ignore = "needs the git history"]
 fn mixed_version_cluster_bootstraps_at_older_feature_level() {
-    for build in ReleaseCheckout::built_since(Release::V0_1) {
-        let mut cluster = Cluster::new(&ClusterSpec::default());
-        cluster.start_node(1);
-        cluster.start_node(2);
-        cluster.start_node_with_binary(3, &build.raft_binary());
-        cluster.node(1).wait_for_output("serving");
-        cluster.node(3).kill();
-        // Only the node that bootstrapped the cluster is certain to have connected to all other
-        // nodes.
-        make_leader(&cluster, 1);
-        wait_for_feature_level(&cluster, build.release.feature_level());
-        cluster.start_node_with_binary(3, &build.raft_binary());
-        cluster.client().put_until_acked("greeting", "hello");
-        cluster.wait_for_convergence();
-    }
-}
-
-#[test]
-#[ignore = "needs the git history and --full"]
-fn node_that_does_not_support_feature_level_is_not_added() {
-    let releases = ReleaseCheckout::unpacked_since(Release::V0_1).map(|checkout| checkout.release);
-    let outdated = releases.filter(|release| release.feature_level() < FEATURE_LEVEL);
-    for build in outdated.map(ReleaseCheckout::built) {
-        let mut cluster = Cluster::new(&ClusterSpec::default());
-        cluster.start_node_with(1, &["--form"]);
-        cluster.start_node_with(2, &["--form"]);
-        wait_for_feature_level(&cluster, FEATURE_LEVEL);
-        cluster.try_ctl("members rm 3 --yes");
-        let mut old_command = isolated_command(&build.raft_binary());
-        old_command.args(["-c", "raft.ini", "-n", "3", "--join"]);
-        let _old_node = cluster.launch(old_command, "the old node");
-        let (host, port) = cluster.address(3);
-        let output = cluster.try_ctl(&format!("members add {host}:{port} --yes --json")).stdout;
-        assert_contains(&output, &[r#""code":"unsupported""#, "node 3 supports"]);
-        assert_eq!(cluster.wait_for_leader_status().configuration.members().len(), 2);
-    }
-}
-
-#[test]
-#[ignore = "needs the git history and --full"]
-fn health_names_the_rejection_of_a_node_that_was_downgraded_too_late() {
-    let build = ReleaseCheckout::built(Release::V0_9);
-    let mut cluster = Cluster::start(&ClusterSpec::default());
-    wait_for_feature_level(&cluster, FEATURE_LEVEL);
-    cluster.wait_for_convergence();
-    // Without a snapshot, the old release doesn't find the feature level at startup.
-    cluster.node(3).kill();
+    let build = PreviousRelease::built();
+    let mut cluster = Cluster::new(&ClusterSpec::default());
+    cluster.start_node(1);
+    cluster.start_node(2);
     cluster.start_node_with_binary(3, &build.raft_binary());
-    let health = wait_for_health(&cluster, &[r#""code":"rejected","node":3"#, "feature level is"]);
-    assert!(!health.contains("replaying"), "{health}");
-}
-
-#[test]
-#[ignore = "needs the git history and --full"]
-fn old_client_gets_no_response_it_cannot_decode() {
-    let build = ReleaseCheckout::built(Release::V0_1);
-    let cluster = Cluster::start(&ClusterSpec::SINGLE_NODE);
-    wait_until("the new commands", || try_newer_write(&cluster).is_none());
-    let (mut inner, mut outer) = (TransactionBuilder::default(), TransactionBuilder::default());
-    inner.then_do(&Action::Get { key: b"newest" });
-    outer.then_do(&Action::Nested(
-        inner.transaction().expect("the transaction is within the size limit"),
-    ));
-    let mut client = cluster.retrying_client();
-    client.open_session(b"newer").expect("failed to open the session");
-    client
-        .transact(&outer.transaction().expect("the transaction is within the size limit"))
-        .expect("the transaction failed");
-    let outcomes = ["1", "2"].map(|seq| {
-        let mut command = build.raft_ctl(&cluster);
-        run(command.args(["--client-id", "newer", "--seq", seq, "outcome", "--json"])).stdout
-    });
-    let is_unsupported = |outcome: &String| outcome.contains("\"code\":\"unsupported\"");
-    assert_eq!(
-        outcomes.iter().filter(|outcome| is_unsupported(outcome)).count(),
-        1,
-        "{outcomes:?}"
-    );
-}
-
-#[test]
-#[ignore = "needs the git history and --full"]
-fn an_old_client_reads_a_collection_as_an_empty_value() {
-    for build in [Release::V0_1, Release::V0_4].map(ReleaseCheckout::built) {
-        let cluster = collections::start_single_node();
-        import(&cluster, ALL_TYPES_EXPORT).expect_code(0);
-        let old_client = OldClient { build, write_count: 0 };
-        let exported = old_client.ctl(&cluster, &["export"]);
-        for key in ["hash", "list", "set", "zset", "stream"] {
-            assert_eq!(old_client.ctl(&cluster, &["get", key]), "\n");
-            assert_contains(&exported, &[&format!(r#"{{"key":"{key}","value":"","#)]);
-            assert_eq!(run(build.raft_ctl(&cluster).args(["incr", key])).code, 2);
-        }
-        assert_eq!(export(&cluster), ALL_TYPES_EXPORT);
-    }
+    cluster.node(1).wait_for_output("serving");
+    cluster.node(3).kill();
+    // Only the node that bootstrapped the cluster is certain to have connected to all other
+    // nodes.
+    make_leader(&cluster, 1);
+    wait_for_feature_level(&cluster, PreviousRelease::FEATURE_LEVEL);
+    cluster.start_node_with_binary(3, &build.raft_binary());
+    cluster.client().put_until_acked("greeting", "hello");
+    cluster.wait_for_convergence();
 }

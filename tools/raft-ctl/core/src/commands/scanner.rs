@@ -7,13 +7,12 @@
 //! the last received chunk. If the collection has changed in the meantime, the node sends it again
 //! from the start, which is called a *restart*.
 
-use raft_client::{Client, ClientError, ReadResponse, RejectionReason};
+use raft_client::ReadResponse;
 use raft_commands::redis::typed_scan::{
-    RecordContent, ResumePosition, ScanDetail, TypedPage, TypedRecord, TypedScan,
+    ResumePosition, ScanDetail, TypedPage, TypedRecord, TypedScan,
 };
 use raft_model::Index;
-use raft_state::kv::{RangeQuery, Scan};
-use raft_wire::RejectionCode;
+use raft_state::kv::Scan;
 
 use crate::codes::ErrorCode;
 use crate::context::Context;
@@ -25,19 +24,6 @@ use crate::{input, output};
 /// The maximum number of times that a collection is restarted because it changed during an
 /// interruption.
 const MAX_RESTARTS: u32 = 3;
-
-/// The pages of one request. An error says why they ended early.
-type Pages<'a> = Box<dyn Iterator<Item = Result<ReadResponse<TypedPage>, String>> + 'a>;
-
-/// The kind of request that is sent. Nodes before version 0.6 have no collections, and no typed scan.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum RequestKind {
-    TypedScan,
-    /// For older nodes.
-    PlainScan,
-    /// For older nodes, if the lengths of values are needed without the values.
-    Inspection,
-}
 
 /// The lowest and highest read index of all pages. They differ only if the scan was resumed.
 #[derive(Clone, Copy)]
@@ -53,8 +39,6 @@ pub struct KeyScanner<'a> {
     detail: ScanDetail,
     /// The maximum number of keys to read.
     pub limit: u64,
-    /// Whether the lengths of values are needed although only keys are read.
-    pub needs_lengths: bool,
     /// The key at which the next page starts, or `None` after the last page. In a reverse scan, the
     /// next page starts below this key.
     pub cursor: Option<Vec<u8>>,
@@ -78,7 +62,6 @@ impl<'a> KeyScanner<'a> {
             scan,
             detail,
             limit: u64::MAX,
-            needs_lengths: false,
             cursor: Some(scan.cursor().to_vec()),
             resume_position: None,
             restart_count: 0,
@@ -94,7 +77,6 @@ impl<'a> KeyScanner<'a> {
         mut on_page: impl FnMut(&ReadResponse<TypedPage>, u64) -> Result<(), CliError>,
     ) -> Result<(), CliError> {
         let mut client = self.context.client();
-        let mut kind = RequestKind::TypedScan;
         // Each iteration sends one request.
         while self.keys_read < self.limit {
             let Some(cursor) = self.cursor.clone() else { break };
@@ -102,14 +84,11 @@ impl<'a> KeyScanner<'a> {
             let scan = Scan { limit, ..self.scan.next_page(&cursor) };
             let meter = StalenessMeter::start(&mut client)
                 .map_err(|error| diagnose::to_cli_error(&error, self.context))?;
-            let pages = match self.request_pages(&mut client, kind, scan) {
-                Ok(pages) => pages,
-                Err(error) if kind == RequestKind::TypedScan && is_unsupported_query(&error) => {
-                    kind = self.fallback_request_kind();
-                    continue;
-                }
-                Err(error) => return Err(diagnose::to_cli_error(&error, self.context)),
-            };
+            let resume = self.resume_position.clone().unwrap_or_default();
+            let query = TypedScan { scan, detail: self.detail, resume }.encode();
+            let pages = client
+                .encoded_pages(query, TypedPage::decode)
+                .map_err(|error| diagnose::to_cli_error(&error, self.context))?;
             for (pages_read, page) in pages.enumerate() {
                 // Retry only after progress, or this loop might never end.
                 let is_making_progress = pages_read > 0 && self.restart_count < MAX_RESTARTS;
@@ -117,7 +96,7 @@ impl<'a> KeyScanner<'a> {
                     Ok(page) => page,
                     // The next request resumes at the cursor.
                     Err(_) if is_making_progress => break,
-                    Err(reason) => return Err(incomplete_scan_error(&reason)),
+                    Err(reason) => return Err(incomplete_scan_error(&reason.to_string())),
                 };
                 for record in &page.answer.records {
                     self.advance_past(record);
@@ -130,10 +109,6 @@ impl<'a> KeyScanner<'a> {
             }
         }
         Ok(())
-    }
-
-    fn fallback_request_kind(&self) -> RequestKind {
-        if self.needs_lengths { RequestKind::Inspection } else { RequestKind::PlainScan }
     }
 
     /// Updates `restart_count` and `resume_position`, and counts the key if this is its last
@@ -165,24 +140,6 @@ impl<'a> KeyScanner<'a> {
         self.read_indexes.map_or(Index::ZERO, |indexes| indexes.lowest)
     }
 
-    fn request_pages<'c>(
-        &self,
-        client: &'c mut Client,
-        kind: RequestKind,
-        scan: Scan<'_>,
-    ) -> Result<Pages<'c>, ClientError> {
-        match kind {
-            RequestKind::TypedScan => {
-                let resume = self.resume_position.clone().unwrap_or_default();
-                let query = TypedScan { scan, detail: self.detail, resume }.encode();
-                let pages = client.encoded_pages(query, TypedPage::decode)?;
-                Ok(Box::new(pages.map(|page| page.map_err(|reason| reason.to_string()))))
-            }
-            RequestKind::PlainScan => request_plain_pages(client, &scan),
-            RequestKind::Inspection => request_inspection_pages(client, &scan),
-        }
-    }
-
     /// Explains a surprising result: no keys for a pattern, or keys as of different entries.
     pub fn print_notes(&self) {
         if self.keys_read == 0 {
@@ -207,65 +164,4 @@ impl<'a> KeyScanner<'a> {
 fn incomplete_scan_error(reason: &str) -> CliError {
     CliError::new(ErrorCode::TimedOut, format!("the scan ended before its last page: {reason}"))
         .hint("try again, or see `raft-ctl status`")
-}
-
-/// Whether a node rejected a query because its version doesn't support it.
-fn is_unsupported_query(error: &ClientError) -> bool {
-    let ClientError::Refused(rejection) = error else { return false };
-    matches!(rejection.reason, RejectionReason::Node { code: RejectionCode::BadRequest, .. })
-}
-
-/// Sends a plain scan, and converts its pages.
-fn request_plain_pages<'c>(
-    client: &'c mut Client,
-    scan: &Scan<'_>,
-) -> Result<Pages<'c>, ClientError> {
-    let pages = client.pages(scan)?.map(|page| {
-        let ReadResponse { read_index, log_time, heard_ago, answer } =
-            page.map_err(|error| error.why.to_string())?;
-        let records = answer.records.into_iter().map(|record| TypedRecord {
-            key: record.key.into(),
-            version: record.version,
-            mod_index: record.mod_index,
-            content: match record.value {
-                Some(value) => RecordContent::Value(value.into()),
-                // The length is unknown, and the caller doesn't need it.
-                None => RecordContent::Length(0),
-            },
-        });
-        let answer = TypedPage { records: records.collect(), cursor: answer.cursor };
-        Ok(ReadResponse { read_index, log_time, heard_ago, answer })
-    });
-    Ok(Box::new(pages))
-}
-
-/// Sends an inspection query, which returns key metadata, and converts its pages.
-fn request_inspection_pages<'c>(
-    client: &'c mut Client,
-    scan: &Scan<'_>,
-) -> Result<Pages<'c>, ClientError> {
-    let range = scan.range();
-    let query = RangeQuery::new(range.start(), range.end().unwrap_or_default());
-    let mut pages = client.inspected_pages(&RangeQuery { keys_only: true, ..query })?.peekable();
-    Ok(Box::new(std::iter::from_fn(move || {
-        let ReadResponse { read_index, log_time, heard_ago, answer } = match pages.next()? {
-            Ok(page) => page,
-            Err(error) => return Some(Err(error.why.to_string())),
-        };
-        // These pages carry no cursor. Only an interruption reports where to resume.
-        let cursor = match pages.peek() {
-            None => None,
-            Some(Err(error)) => Some(error.next.clone()),
-            // A placeholder that signals more pages. The next page replaces it before it is used.
-            Some(Ok(_)) => Some(Vec::new()),
-        };
-        let records = answer.into_iter().map(|metadata| TypedRecord {
-            key: metadata.key.into(),
-            version: metadata.version,
-            mod_index: metadata.mod_index,
-            content: RecordContent::Length(metadata.length),
-        });
-        let answer = TypedPage { records: records.collect(), cursor };
-        Some(Ok(ReadResponse { read_index, log_time, heard_ago, answer }))
-    })))
 }

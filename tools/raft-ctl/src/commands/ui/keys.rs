@@ -102,7 +102,6 @@ pub(super) fn list_prefixes(
     let prefix = request.key_parameter("prefix")?;
     let scan = Scan { prefix: &prefix, keys_only: true, ..Scan::ALL };
     let mut scanner = KeyScanner::new(context, scan, ScanDetail::MetadataOnly);
-    scanner.needs_lengths = true;
     scanner.limit = MAX_COUNTED_KEYS;
     let mut usage =
         UsageAggregator::new(prefix.len(), PREFIX_DEPTH, PREFIX_SEPARATORS, MAX_PREFIXES);
@@ -137,7 +136,6 @@ pub(super) fn list_keys(request: &KeyRequest<'_>, context: &Context) -> Result<V
     let from = request.key_parameter("from")?;
     let scan = Scan { prefix: &prefix, from: &from, keys_only: true, ..Scan::ALL };
     let mut scanner = KeyScanner::new(context, scan, ScanDetail::MetadataOnly);
-    scanner.needs_lengths = true;
     scanner.limit = KEYS_PER_PAGE;
     let mut records: Vec<TypedRecord> = Vec::new();
     scanner.for_each_page(|page, _| {

@@ -15,14 +15,12 @@
 
 use bytes::Bytes;
 use raft_commands::redis::expiry::{ExpiryArg, TimeBase};
-use raft_commands::redis::set_options::{SetCondition, SetReplyKind, parse_set, positive_expiry};
+use raft_commands::redis::set_options::positive_expiry;
 use raft_commands::redis::{ArgError, Args, Reply};
 use raft_model::DecodeError;
 use raft_state::kv::{self, Action, MAX_STEPS, Operation, Response, TransactionBuilder};
 
-use super::direct::{
-    CommandSteps, DirectCommand, SetMode, delete_reply, set_reply, time_unit, was_applied,
-};
+use super::direct::{CommandSteps, DirectCommand, SetMode, delete_reply, time_unit, was_applied};
 
 /// A command wrapped in `RAFT.ONCE` that is sent as a store transaction instead of an executor
 /// call.
@@ -157,35 +155,6 @@ impl SequencedCommand {
 }
 
 impl ExpectedResponse {
-    /// Returns the expected response for `SET` or `DELEX` with `IFEQ` or `IFNE`, and `None` for
-    /// other commands. These commands run on the executor, but a session may hold a response cached
-    /// for a gate of version 0.5 or earlier, which sent them as transactions.
-    pub(crate) fn for_comparison(name: &str, args: &mut Args<'_>) -> Option<ExpectedResponse> {
-        let (action_kind, steps) = match name {
-            "set" => {
-                let set = parse_set(args).ok()?;
-                let is_comparison =
-                    matches!(set.condition, SetCondition::Equal(_) | SetCondition::NotEqual(_));
-                if !is_comparison || set.reply_kind == SetReplyKind::OldValue {
-                    return None;
-                }
-                (ActionKind::Put(set.expiry), CommandSteps { count: 1, build_reply: set_reply })
-            }
-            "delex" => {
-                let [_key, option, _value] = args.remaining() else { return None };
-                if !option.eq_ignore_ascii_case(b"ifeq") && !option.eq_ignore_ascii_case(b"ifne") {
-                    return None;
-                }
-                (
-                    ActionKind::Delete,
-                    CommandSteps { count: 1, build_reply: conditional_delete_reply },
-                )
-            }
-            _ => return None,
-        };
-        Some(ExpectedResponse { steps, action_kind, is_conditional: true })
-    }
-
     /// Builds the reply from the responses of a whole transaction. Returns `None` if they belong to
     /// a different command.
     pub(crate) fn build_reply(&self, responses: &[Response<'_>]) -> Option<Reply> {
@@ -226,13 +195,4 @@ fn parse_pairs(args: &mut Args<'_>, name: &'static str) -> Result<Vec<(Bytes, By
         return Err(ArgError::WrongArity(name));
     }
     (0..args.len() / 2).map(|_| Ok((args.next_key()?, args.next()?))).collect()
-}
-
-/// The reply to a conditional `DELEX`. Its nested transaction has no responses if the condition
-/// failed.
-fn conditional_delete_reply(responses: &[Response<'_>]) -> Reply {
-    match responses {
-        [Response::Transacted { answers: responses, .. }] => delete_reply(responses),
-        _ => Reply::UNREADABLE,
-    }
 }

@@ -42,9 +42,6 @@ impl Gate {
             }
             Continuation::ConfigGet(patterns) => reply = finish_config_get(&patterns, reply, env),
             Continuation::ConfigSet(args) => reply = finish_config_set(&args, reply, env),
-            Continuation::EnableTracking(request) => {
-                return self.local().resume_tracking(id, *request, reply);
-            }
             Continuation::Exec(local_commands) => {
                 self.complete_exec(id.slot, &job.call, local_commands, &mut reply)
             }

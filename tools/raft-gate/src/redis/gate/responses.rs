@@ -21,7 +21,7 @@ use raft_wire::{RejectionCause, RejectionCode, ReplyBody};
 use super::Gate;
 use super::blocking::AttemptPosition;
 use super::caches::{effective_read_index, sole_noloop_writer};
-use super::calls::{legacy_cached_reply, reused_seq_error};
+use super::calls::reused_seq_error;
 use super::environment::ClockReading;
 use super::outbox::needs_logged_attempt;
 use super::resend::{ResendContext, SkippedCommands, may_be_command_specific};
@@ -298,13 +298,6 @@ impl Gate {
     /// `RAFT.ONCE` sequence number: the cluster then executes nothing, and returns the cached
     /// response to the earlier command.
     fn handle_mismatched_response(&mut self, batch: Batch, response: &Bytes) {
-        // The sequence number may belong to this very command, if an older gate sent it in another
-        // form.
-        if let Ok(Response::Transacted { answers: responses, .. }) = Response::decode(response)
-            && let Some(reply) = legacy_cached_reply(&batch, &responses)
-        {
-            return self.finish_command(batch.items[0].client, &reply);
-        }
         // A well-formed response to calls or to a store command belongs to a different command.
         let has_outcomes =
             CallOutcome::decode_all(response).is_ok_and(|outcomes| !outcomes.is_empty());

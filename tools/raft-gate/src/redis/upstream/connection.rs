@@ -15,9 +15,6 @@
 //! | writes, while the connection's own session is usable | `SendWork` |
 //! | writes otherwise | `ReadLogTime`, `OpenSession`, `SendWork` |
 //! | `RAFT.ONCE`, with the client's session and sequence number | `ReadClientSession`, `SendWork` |
-//!
-//! The encoding of a batch depends on the cluster's feature level. Until the gate knows the level,
-//! `FindLeader` and `ReadLevel` precede these requests.
 
 use std::time::Duration;
 
@@ -26,11 +23,10 @@ use raft_client::rules::{ClientRequest, HandshakeOptions, Sequencer, Session};
 use raft_client::{
     ClientAuth, ClientError, Dispatcher, ReadResponse, RejectedError, RejectionReason,
 };
-use raft_commands::redis::report::REPORTS_LEVEL;
 use raft_model::{DecodeError, Index, LogTime, Time};
 use raft_ops::daemon;
-use raft_state::kv::{MAX_COMMAND_BYTES, Response, UserQuery};
-use raft_wire::{Consistency, LARGE_REDIS_BATCH_LEVEL, RejectionCode, ReplyBody};
+use raft_state::kv::Response;
+use raft_wire::{Consistency, RejectionCode, ReplyBody};
 
 use super::transport::{DispatcherFactory, IoContext};
 use crate::redis::gate::{Batch, BatchKind, Gate, WorkItem};
@@ -42,9 +38,6 @@ const MAX_SESSION_IDLE: Duration = Duration::from_secs(600);
 
 /// The minimum timeout of a request, even if its work used up its time in the queue.
 const MIN_REQUEST_TIMEOUT: Duration = Duration::from_millis(100);
-
-/// The delay before a new cluster is queried for its feature level again.
-const LEVEL_RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// The kind of work that a connection carries, which is fixed at its creation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -84,9 +77,6 @@ pub(crate) struct Upstream<T: Io> {
 /// Which request of a work item the dispatcher is handling.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum WorkPhase {
-    /// No request until this time, because the leader is about to apply the cluster's first feature
-    /// level.
-    AwaitingLevel { until: Time },
     /// A request that prepares the work. Nothing of the work itself was sent.
     Preparing,
     /// The request with the work itself.
@@ -96,10 +86,6 @@ enum WorkPhase {
 /// What a request is for. The dispatcher returns this tag with the outcome, and it decides the next step.
 #[derive(Debug)]
 pub(super) enum RequestPurpose {
-    /// A read that only the leader serves. The next request goes to the same node.
-    FindLeader,
-    /// Reads that node's status, for the feature level.
-    ReadLevel,
     /// Reads the cluster's log time. A session is identified by its name and the log time of its
     /// opening.
     ReadLogTime,
@@ -220,10 +206,7 @@ impl<T: Io> Upstream<T> {
 
     /// When [`Upstream::handle_timeout`] next needs to be called.
     pub(crate) fn deadline(&self) -> Option<Time> {
-        match self.phase {
-            WorkPhase::AwaitingLevel { until } => Some(until),
-            WorkPhase::Preparing | WorkPhase::Submitted => self.dispatcher.next_deadline(),
-        }
+        self.dispatcher.next_deadline()
     }
 
     /// Withdraws the blocking commands of disconnected clients from the current batch, so that a
@@ -243,10 +226,7 @@ impl<T: Io> Upstream<T> {
         let has_shrunk = gate.blocking().withdraw_abandoned_attempts(batch);
         // The dispatcher has an encoded copy of a submitted batch, which must be replaced.
         if has_shrunk && is_submitted {
-            // The length needs no second check: the batch passed it when it was longer.
-            let allows_large_batch = true;
-            let request =
-                build_write_request(batch, &mut self.session.sequencer, allows_large_batch);
+            let request = build_write_request(batch, &mut self.session.sequencer);
             self.dispatcher.replace_request(request.expect("the batch was valid before it shrank"));
         }
     }
@@ -261,31 +241,11 @@ impl<T: Io> Upstream<T> {
         assert!(self.is_idle(), "a connection carries one work item at a time");
         self.work = Some(work);
         self.last_used = io.now;
-        self.ensure_feature_level(io)
-    }
-
-    /// Queries the cluster's feature level if a batch needs it and hasn't timed out. Otherwise
-    /// continues the work.
-    fn ensure_feature_level(&mut self, io: &IoContext<'_, T>) -> Option<CompletedWork> {
-        let is_expired = self.work.as_ref().is_some_and(|work| work.deadline() <= io.now);
-        if io.cluster.is_level_known() || self.batch().is_none() || is_expired {
-            return self.ensure_session(io);
-        }
-        // An empty user query serves as the read that finds the leader. Its response is ignored.
-        let request =
-            ClientRequest::known_users(&UserQuery { tokens: Vec::new() }, Consistency::Lease);
-        self.submit(Ok(request), RequestPurpose::FindLeader, io)
+        self.ensure_session(io)
     }
 
     /// Submits the first request for the session that the work needs, or else the work itself.
     fn ensure_session(&mut self, io: &IoContext<'_, T>) -> Option<CompletedWork> {
-        // Request a report (the statistics that a node returns with the replies) if the cluster
-        // supports that. The gate may have learned the feature level only after it built the batch.
-        if let Some(WorkItem::Batch(batch)) = &mut self.work
-            && io.cluster.has_level(REPORTS_LEVEL)
-        {
-            batch.calls.report = Some(batch.report_request);
-        }
         if let Some(Batch { session_seq: Some((session_name, _)), .. }) = self.batch() {
             let request = Session::state_request(session_name);
             return self.submit(request, RequestPurpose::ReadClientSession, io);
@@ -322,10 +282,6 @@ impl<T: Io> Upstream<T> {
 
     /// Continues after the [deadline](Upstream::deadline) has come.
     pub(crate) fn handle_timeout(&mut self, io: &IoContext<'_, T>) -> Option<CompletedWork> {
-        if let WorkPhase::AwaitingLevel { .. } = self.phase {
-            self.phase = WorkPhase::Preparing;
-            return self.ensure_feature_level(io);
-        }
         self.dispatcher.handle_timeout(io.now);
         self.advance(io)
     }
@@ -339,21 +295,6 @@ impl<T: Io> Upstream<T> {
             io.system.dial(self.pool_index, self.dial_attempt, dial.address, timeout);
         }
         match self.dispatcher.take_completed()? {
-            (RequestPurpose::FindLeader, Ok(_)) => {
-                self.submit(Ok(ClientRequest::status()), RequestPurpose::ReadLevel, io)
-            }
-            // Nodes before version 0.3 don't support that read.
-            (RequestPurpose::FindLeader, Err(error)) if error.is_unsupported() => {
-                self.submit(Ok(ClientRequest::status()), RequestPurpose::ReadLevel, io)
-            }
-            (RequestPurpose::ReadLevel, Ok(ReplyBody::Status(status))) => {
-                io.cluster.update_id_and_level(&status);
-                if io.cluster.is_level_known() {
-                    return self.ensure_session(io);
-                }
-                self.phase = WorkPhase::AwaitingLevel { until: io.now + LEVEL_RETRY_DELAY };
-                None
-            }
             (RequestPurpose::ReadLogTime, Ok(ReplyBody::Answer { log_time, .. })) => {
                 let session = Session::new(&self.session.name(), log_time);
                 self.submit(session.open(), RequestPurpose::OpenSession(session), io)
@@ -367,7 +308,7 @@ impl<T: Io> Upstream<T> {
                 RequestPurpose::ReadClientSession,
                 Ok(ReplyBody::Answer { answer: response, log_time, .. }),
             ) => {
-                let request = self.build_once_request(&response, log_time, io);
+                let request = self.build_once_request(&response, log_time);
                 self.submit(request, RequestPurpose::SendWork, io)
             }
             (
@@ -376,7 +317,7 @@ impl<T: Io> Upstream<T> {
                 | RequestPurpose::ReadClientSession,
                 Err(error),
             ) => self.finish_work(Err(self.reject_unsent_work(error)), io),
-            // This is the outcome of the work itself, or the failure of a read for the level.
+            // This is the outcome of the work itself.
             (_, result) => self.finish_work(result, io),
         }
     }
@@ -384,16 +325,13 @@ impl<T: Io> Upstream<T> {
     /// Submits the work itself, which must not be a `RAFT.ONCE` command. For writes, the
     /// connection's session must be open.
     fn submit_work(&mut self, io: &IoContext<'_, T>) -> Option<CompletedWork> {
-        let allows_large_batch = io.cluster.has_level(LARGE_REDIS_BATCH_LEVEL);
         let request = match self.work.as_ref().expect("the connection has work in progress") {
             WorkItem::Batch(batch) if self.traffic == TrafficClass::Reads => {
-                let encoded = encode_calls(batch, allows_large_batch);
-                encoded
-                    .and_then(|encoded| ClientRequest::execute_read(&encoded, Consistency::Lease))
+                ClientRequest::execute_read(&batch.calls.encode(), Consistency::Lease)
             }
             WorkItem::Batch(batch) => {
                 self.session.last_used = Some(io.now);
-                build_write_request(batch, &mut self.session.sequencer, allows_large_batch)
+                build_write_request(batch, &mut self.session.sequencer)
             }
             WorkItem::Logins(logins) => {
                 Ok(ClientRequest::known_users(&logins.query, Consistency::Lease))
@@ -458,7 +396,6 @@ impl<T: Io> Upstream<T> {
         &self,
         response: &[u8],
         log_time: LogTime,
-        io: &IoContext<'_, T>,
     ) -> Result<ClientRequest, ClientError> {
         let Some(batch @ Batch { session_seq: Some((session_name, seq)), .. }) = self.batch()
         else {
@@ -475,8 +412,7 @@ impl<T: Io> Upstream<T> {
             ReadResponse { read_index: Index::ZERO, log_time, heard_ago: None, answer: state };
         let mut sequencer = Sequencer::default();
         sequencer.set_next_seq(session_name, *seq, &session_read)?;
-        let allows_large_batch = io.cluster.has_level(LARGE_REDIS_BATCH_LEVEL);
-        build_write_request(batch, &mut sequencer, allows_large_batch)
+        build_write_request(batch, &mut sequencer)
     }
 
     /// Converts the error of a preparatory request into the error of the work. Even if that
@@ -498,27 +434,14 @@ impl<T: Io> Upstream<T> {
 fn build_write_request(
     batch: &Batch,
     sequencer: &mut Sequencer,
-    allows_large_batch: bool,
 ) -> Result<ClientRequest, ClientError> {
     if batch.kind == BatchKind::Direct {
         let transaction =
             batch.transaction.transaction().map_err(|error| too_large_error(&error))?;
         sequencer.transact(&transaction)
     } else {
-        sequencer.execute(&encode_calls(batch, allows_large_batch)?)
+        sequencer.execute(&batch.calls.encode())
     }
-}
-
-/// Encodes the calls of a batch. `allows_large_batch` means that all nodes have
-/// [`LARGE_REDIS_BATCH_LEVEL`], and so accept calls that are longer than the command of a log
-/// entry. An older node would close the connection.
-fn encode_calls(batch: &Batch, allows_large_batch: bool) -> Result<Vec<u8>, ClientError> {
-    let encoded = batch.calls.encode();
-    if allows_large_batch || encoded.len() <= MAX_COMMAND_BYTES {
-        return Ok(encoded);
-    }
-    let reason = RejectionReason::TooLarge { bytes: encoded.len() };
-    Err(ClientError::Refused(Box::new(RejectedError { reason, tried: Vec::new() })))
 }
 
 /// The error for a direct batch whose transaction is invalid. Each step was validated when it was

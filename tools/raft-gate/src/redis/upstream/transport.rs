@@ -12,13 +12,9 @@ use raft_model::Time;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::cluster::ClusterInfo;
-
 /// What an upstream connection needs from the event loop in one iteration.
 pub(crate) struct IoContext<'a, T> {
     pub(crate) system: &'a T,
-    /// Provides the feature level that all nodes support.
-    pub(crate) cluster: &'a ClusterInfo,
     pub(crate) now: Time,
 }
 

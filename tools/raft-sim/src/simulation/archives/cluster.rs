@@ -182,7 +182,6 @@ impl ClusterModel {
             last: self.last_id(),
             last_time: self.last_entry().header.time,
             timestamp: DualTimestamp::new(wall_time(now), self.log_time(now)),
-            has_dates: true,
             checkpoint: CheckpointReport {
                 index: self.checkpoint_index,
                 hash: self.entry(self.checkpoint_index).state_hash,

@@ -25,7 +25,6 @@ use super::redis::RedisWorker;
 use super::{CallPurpose, SimClient};
 use crate::check::redis_batches::{RedisBatchHistory, RequestId};
 use crate::simulation::random::Random;
-use crate::simulation::report::recorder;
 use crate::simulation::scenario::{Fault, Scenario};
 
 /// The share of acknowledged writes that are retried as if the response had been lost.
@@ -183,16 +182,13 @@ impl SimClient {
         } else if has_no_effect {
             history.rejected_requests.insert(write.id);
             self.maybe_end_session();
-        } else if is_feature_level_error(error) {
-            // The level may never rise. A worker that kept retrying would never be served.
         } else if self.worker_mut().rng.permille(RETRY_UNKNOWN_PERMILLE) {
             self.worker_mut().plan_retry(write);
         }
     }
 
     /// Reports a violation if a node rejects a request as invalid or unsupported, since workers
-    /// send only valid requests. The exception is a cluster that hasn't reached the request's
-    /// feature level yet.
+    /// send only valid requests.
     fn check_rejection(&mut self, error: &ClientError) {
         if let ClientError::Refused(rejection) = error
             && let RejectionReason::Node {
@@ -201,11 +197,7 @@ impl SimClient {
             } = &rejection.reason
             && !error.may_have_crashed_node()
         {
-            if is_feature_level_error(error) {
-                recorder::mark("world", "a batch comes before its level");
-            } else {
-                self.violation = Some(format!("a worker's valid request was rejected: {text}"));
-            }
+            self.violation = Some(format!("a worker's valid request was rejected: {text}"));
         }
     }
 }
@@ -219,11 +211,4 @@ fn check_freshness(index: Index, min_index: Index) -> Result<(), String> {
         ));
     }
     Ok(())
-}
-
-/// Whether a request was rejected because the cluster hasn't reached the required feature level.
-fn is_feature_level_error(error: &ClientError) -> bool {
-    let ClientError::Refused(rejection) = error else { return false };
-    // Match on the text, because other rejections use the same codes.
-    matches!(&rejection.reason, RejectionReason::Node { text, .. } if text.contains("needs feature level"))
 }

@@ -14,7 +14,7 @@ mod lost_directories;
 mod random_copies;
 pub(super) mod slow_replays;
 mod snapshot_transfers;
-mod upgrades;
+pub(crate) mod upgrades;
 
 use std::time::Duration;
 

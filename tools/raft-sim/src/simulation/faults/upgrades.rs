@@ -2,16 +2,15 @@
 //! faults.
 //!
 //! The code of the earlier version isn't available here, so an old node is modelled as one that
-//! supports only a lower feature level than the current `FEATURE_LEVEL`. Such a node must never
+//! supports only the feature level before the current `FEATURE_LEVEL`. Such a node must never
 //! receive data that it couldn't read, unless it joins the cluster after the level was raised.
 
+use raft_model::feature_level::MIN_FEATURE_LEVEL;
 use raft_model::{EntryKind, EntryRef, Member};
 use raft_server::driver::Driver;
-use raft_state::kv::{
-    ExecutedCommand, FEATURE_LEVEL, FeatureLevel, MAPS_LEVEL, required_feature_level,
-};
-use raft_state::machine::users::SESSION_OWNERS_FEATURE_LEVEL;
+use raft_state::kv::{ExecutedCommand, FEATURE_LEVEL, FeatureLevel, required_feature_level};
 use raft_storage::LogWork;
+use raft_wire::VersionRange;
 
 use crate::simulation::event_queue::SimEvent;
 use crate::simulation::host::HostState;
@@ -20,6 +19,9 @@ use crate::simulation::invariants::CheckError;
 use crate::simulation::random::Random;
 use crate::simulation::report::recorder;
 use crate::simulation::{Fault, Simulation, SimulationPhase};
+
+/// The feature level of an old node.
+pub(crate) const PREVIOUS_LEVEL: u32 = FEATURE_LEVEL - 1;
 
 impl Simulation {
     /// Schedules the upgrade of each old node. Some nodes keep the earlier version until the faults
@@ -53,15 +55,19 @@ impl Simulation {
         }
     }
 
-    /// Returns the highest feature level that this host's node supports. A clone runs the same
-    /// binary as its original.
-    pub(crate) fn supported_feature_level(&self, host_id: usize) -> u32 {
-        self.hosts[self.hosts[host_id].node_index()].feature_level
+    /// Returns the feature levels that this host's node supports. A clone runs the same binary as
+    /// its original.
+    pub(crate) fn supported_feature_levels(&self, host_id: usize) -> VersionRange {
+        let has_old_nodes = self.scenario.has_fault(Fault::Upgrades);
+        VersionRange {
+            lowest: if has_old_nodes { PREVIOUS_LEVEL } else { MIN_FEATURE_LEVEL },
+            highest: self.hosts[self.hosts[host_id].node_index()].feature_level,
+        }
     }
 
     pub(crate) fn runs_earlier_version(&mut self, host_id: usize) -> bool {
         let server = self.hosts[host_id].server.as_mut();
-        server.is_some_and(|server| server.io().feature_level < FEATURE_LEVEL)
+        server.is_some_and(|server| server.io().feature_levels.highest < FEATURE_LEVEL)
     }
 
     /// Checks the entries that a node submits to its log thread. A leader must not write a command
@@ -89,13 +95,12 @@ impl Simulation {
     ) -> Result<(), CheckError> {
         let (id, cluster_level) = (entry.id(), driver.state().feature_level());
         match entry.kind() {
-            _ if ExecutedCommand::from_entry(*entry).is_some() => match cluster_level {
-                MAPS_LEVEL.. => Ok(()),
-                _ => Err(format!(
-                    "{id} is an executed command, but the cluster has feature level \
-                     {cluster_level}"
-                )),
-            },
+            EntryKind::COMMAND | EntryKind::USER_COMMAND | EntryKind::PERMISSIONS
+                if cluster_level < PREVIOUS_LEVEL =>
+            {
+                Err(format!("{id} is a write, but the cluster has feature level {cluster_level}"))
+            }
+            _ if ExecutedCommand::from_entry(*entry).is_some() => Ok(()),
             EntryKind::COMMAND => match required_feature_level(entry.payload(), u64::MAX) {
                 Ok(level) if level <= cluster_level => Ok(()),
                 Ok(level) => Err(format!(
@@ -103,9 +108,6 @@ impl Simulation {
                 )),
                 Err(error) => Err(format!("{id} can't be read: {error}")),
             },
-            EntryKind::USER_COMMAND if cluster_level < SESSION_OWNERS_FEATURE_LEVEL => {
-                Err(format!("{id} names a user, but the cluster has feature level {cluster_level}"))
-            }
             EntryKind::FEATURE_LEVEL => {
                 let decoded = FeatureLevel::decode(entry.payload());
                 let level = decoded.map_err(|error| error.to_string())?.level;
@@ -113,8 +115,9 @@ impl Simulation {
                 let members =
                     configuration.iter().flat_map(|(_, configuration)| configuration.members());
                 let outdated = members.filter_map(|info| info.identity()).find(|member| {
-                    self.find_host_id(*member)
-                        .is_some_and(|host_id| self.supported_feature_level(host_id) < level)
+                    self.find_host_id(*member).is_some_and(|host_id| {
+                        self.supported_feature_levels(host_id).highest < level
+                    })
                 });
                 outdated.map_or(Ok(()), |member| {
                     let id = member.id;
@@ -129,7 +132,7 @@ impl Simulation {
     /// that raised the level, and is upgraded.
     pub(crate) fn upgrade_if_too_old(&mut self, host_id: usize) {
         let Some(server) = self.hosts[host_id].server.as_mut() else { return };
-        let supported_level = server.io().feature_level;
+        let supported_level = server.io().feature_levels.highest;
         if server.driver().is_none_or(|driver| driver.state().feature_level() <= supported_level) {
             return;
         }

@@ -89,14 +89,14 @@ impl Simulation {
             return self.retire_host(host_id, "no longer a clone".to_owned());
         }
         self.on_directory_opened(host_id, directory.member());
-        let feature_level = self.supported_feature_level(host_id);
+        let feature_levels = self.supported_feature_levels(host_id);
         let host = &mut self.hosts[host_id];
         let io = SimIo {
             network: self.network.clone(),
             host_id,
             clock: host.clock.clone(),
             rng,
-            feature_level,
+            feature_levels,
             treats_data_as_large: self.scenario.treats_data_as_large(host_id),
             fixed_write_window: self.scenario.flows.as_ref().and_then(|plan| plan.fixed_window),
             workers: None,
@@ -450,25 +450,18 @@ impl Simulation {
                 }
             }
             if rotation != SegmentRotation::None {
-                self.check_segment_reuse(host_id);
+                self.record_segment_reuse(host_id);
             }
         }
         self.hosts[host_id].process.reports.push(report);
         self.schedule_iteration(host_id, self.now);
     }
 
-    /// Checks that a node which may still be downgraded hasn't begun a reused segment.
-    fn check_segment_reuse(&mut self, host_id: usize) {
+    fn record_segment_reuse(&mut self, host_id: usize) {
         let host = &mut self.hosts[host_id];
         host.process.has_reused_segment = host.disk.read_reused_segment(self.now).is_some();
-        if !host.process.has_reused_segment {
-            return;
-        }
-        recorder::mark("world", "segment reused");
-        let level = host.driver().map(|driver| driver.state().feature_level());
-        if let Some(level @ 1..13) = level {
-            let problem = format!("it reuses a segment at feature level {level}");
-            self.report_if_failed(host_id, Err(problem));
+        if host.process.has_reused_segment {
+            recorder::mark("world", "segment reused");
         }
     }
 

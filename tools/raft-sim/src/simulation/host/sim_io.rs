@@ -13,8 +13,8 @@ use std::time::Duration;
 use raft_model::{LogTime, Time};
 use raft_ops::config::Address;
 use raft_server::{ConnectionId, DialTarget, DiskWorkers, Io, Job};
-use raft_state::kv::FEATURE_LEVEL;
 use raft_storage::{FileWork, LineageWork, LogWork};
+use raft_wire::VersionRange;
 
 use super::clock::SimClock;
 use crate::simulation::invariants::tap::{ObservedEvent, TapDirection, WireTap};
@@ -135,7 +135,7 @@ pub(crate) struct SimIo {
     pub(crate) clock: Rc<Cell<SimClock>>,
     pub(crate) rng: Random,
     /// The highest feature level that the process supports.
-    pub(crate) feature_level: u32,
+    pub(crate) feature_levels: VersionRange,
     /// Whether the node uses the code paths for large snapshots and entries even for small ones.
     pub(crate) treats_data_as_large: bool,
     pub(crate) fixed_write_window: Option<(u64, u64)>,
@@ -167,12 +167,8 @@ impl Io for SimIo {
         u128::from(self.rng.next_u64()) << 64 | u128::from(self.rng.next_u64())
     }
 
-    fn feature_level(&self) -> u32 {
-        self.feature_level
-    }
-
-    fn negotiates_snapshot_window(&self) -> bool {
-        self.feature_level == FEATURE_LEVEL
+    fn feature_levels(&self) -> VersionRange {
+        self.feature_levels
     }
 
     fn fixed_write_window(&self) -> Option<(u64, u64)> {

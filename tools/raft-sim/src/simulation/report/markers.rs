@@ -118,7 +118,6 @@ const MARKERS: &[Marker] = &[
     ("world", "a job outlasts its leadership", "ends a job after its leadership"),
     ("world", "a job spans terms", "ends a job when it leads again"),
     ("world", "a batch is repeated", "answers a batch that is sent again"),
-    ("world", "a batch comes before its level", "refuses a batch below its feature level"),
     ("world", "a worker is woken", "wakes a client that waits for a list"),
     ("world", "requests share a dispatcher", "has several requests in one dispatcher"),
     ("world", "a lookout sees another leader", "tells a waiting dispatcher of another leader"),

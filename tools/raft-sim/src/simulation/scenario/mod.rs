@@ -26,6 +26,7 @@ use self::sampling::{
 };
 use super::network::NetworkConditions;
 use super::random::Random;
+use crate::simulation::faults::upgrades::PREVIOUS_LEVEL;
 
 /// From this `RecentBytes` setting on, a node's history of recent changes doesn't fit into one
 /// response to an etcd watch's poll.
@@ -457,10 +458,8 @@ impl Scenario {
 
     /// Returns the highest feature level that a host's binary supports before any upgrade.
     pub(crate) fn initial_feature_level(&self, host_id: usize) -> u32 {
-        let newest = u64::from(FEATURE_LEVEL);
-        let older = Random::stream(self.seed, "earlier version").between(1, newest - 1) as u32;
         let is_older = Random::stream(self.seed, &format!("version {host_id}")).permille(700);
-        if self.has_fault(Fault::Upgrades) && is_older { older } else { FEATURE_LEVEL }
+        if self.has_fault(Fault::Upgrades) && is_older { PREVIOUS_LEVEL } else { FEATURE_LEVEL }
     }
 
     /// Returns the number of entries that a host keeps before its snapshots. It may vary between

@@ -48,7 +48,6 @@ pub fn run(args: &DuArgs, context: &Context, out: &mut Output) -> Result<Exit, C
     let prefix = if args.prefix.is_empty() { &[] } else { input::parse_key(&args.prefix)? };
     let scan = Scan { prefix, keys_only: true, ..Scan::ALL };
     let mut scanner = KeyScanner::new(context, scan, ScanDetail::MetadataOnly);
-    scanner.needs_lengths = true;
     let GroupingArgs { depth, delimiter, limit } = &args.grouping;
     let mut aggregator = UsageAggregator::new(prefix.len(), *depth, delimiter.as_bytes(), *limit);
     let mut progress = Progress::counter("keys read");

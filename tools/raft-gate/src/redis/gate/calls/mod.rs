@@ -13,7 +13,7 @@ use bytes::Bytes;
 use raft_commands::redis::table::{CommandMode, CommandSpec};
 use raft_commands::redis::{ArgError, Args, Call, CursorCache, ErrorCode, Reply, Script};
 
-pub(crate) use self::once::{legacy_cached_reply, reused_seq_error};
+pub(crate) use self::once::reused_seq_error;
 pub(crate) use self::transactions::{handle_discard, handle_exec, handle_multi, handle_watch};
 use super::clients::Clients;
 use super::environment::Environment;

@@ -7,10 +7,10 @@
 
 use bytes::Bytes;
 use raft_commands::redis::{ArgError, Args, Reply};
-use raft_state::kv::{MAX_SESSION_NAME_BYTES, Response, TransactionBuilder};
+use raft_state::kv::{MAX_SESSION_NAME_BYTES, TransactionBuilder};
 
 use super::{Calls, is_call};
-use crate::redis::command::{ExpectedResponse, SequencedCommand, find};
+use crate::redis::command::{SequencedCommand, find};
 use crate::redis::gate::clients::{Clients, PreparedTransaction};
 use crate::redis::gate::environment::Environment;
 use crate::redis::gate::outbox::Outboxes;
@@ -104,16 +104,6 @@ fn parse_session_seq(args: &mut Args<'_>) -> Result<(Bytes, u64), ArgError> {
         Ok(seq @ 1..) => Ok((session, seq)),
         _ => Err(ArgError::Other("sequence numbers start at 1")),
     }
-}
-
-/// The reply to a retried command that compares a value, if its first attempt went through a gate
-/// of version 0.5 or earlier. Those gates sent such a command as a store transaction, so the
-/// session has cached a transaction's `responses` where this gate expects the outcome of a call.
-pub(crate) fn legacy_cached_reply(batch: &Batch, responses: &[Response<'_>]) -> Option<Reply> {
-    let call = batch.calls.calls.first().filter(|call| !call.is_transaction)?;
-    let (name, args) = call.commands[0].split_first()?;
-    let mut args = Args::new(args, call.database);
-    ExpectedResponse::for_comparison(find(name)?.name, &mut args)?.build_reply(responses)
 }
 
 /// The reply if a client has already used this sequence number for a different command.

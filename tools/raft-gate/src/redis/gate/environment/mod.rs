@@ -9,8 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raft_client::ClientAuth;
-use raft_commands::redis::EXPRESS_READS_LEVEL;
-use raft_commands::redis::report::REPORTS_LEVEL;
 use raft_model::Time;
 
 use self::memory::ClusterMemory;
@@ -28,10 +26,6 @@ pub(crate) struct Environment {
     settings: GateSettings,
     parameters: ConfigParameters,
     health: Arc<ClusterHealth>,
-    /// Whether all nodes are known to support the feature level [`REPORTS_LEVEL`], from which they
-    /// report execution statistics with a batch's response.
-    nodes_support_reports: bool,
-    nodes_support_express_reads: bool,
     /// The number of voters that form a majority, once known.
     quorum_size: Option<usize>,
     /// `None` until a leader has reported its memory usage.
@@ -80,8 +74,6 @@ impl Environment {
             settings,
             parameters: ConfigParameters::default(),
             health: Arc::default(),
-            nodes_support_reports: false,
-            nodes_support_express_reads: false,
             quorum_size: None,
             cluster_memory: None,
             is_stopping: false,
@@ -121,18 +113,6 @@ impl Environment {
         &self.health
     }
 
-    pub(crate) const fn nodes_support_reports(&self) -> bool {
-        self.nodes_support_reports
-    }
-
-    pub(crate) const fn on_reports_supported(&mut self) {
-        self.nodes_support_reports = true;
-    }
-
-    pub(crate) const fn nodes_support_express_reads(&self) -> bool {
-        self.nodes_support_express_reads
-    }
-
     pub(crate) const fn quorum_size(&self) -> Option<usize> {
         self.quorum_size
     }
@@ -168,18 +148,12 @@ impl Environment {
 
     /// Records the results of the cluster probes.
     pub(crate) fn update_cluster_info(&mut self, cluster: &ClusterInfo) {
-        self.nodes_support_reports |= cluster.has_level(REPORTS_LEVEL);
-        self.nodes_support_express_reads = cluster.has_level(EXPRESS_READS_LEVEL);
         self.quorum_size = cluster.quorum_size();
     }
 }
 
 #[cfg(test)]
 impl Environment {
-    pub(super) const fn on_express_reads_supported(&mut self) {
-        self.nodes_support_express_reads = true;
-    }
-
     pub(super) const fn settings_mut(&mut self) -> &mut GateSettings {
         &mut self.settings
     }

@@ -8,7 +8,6 @@ use raft_state::kv::MAX_KEY_BYTES;
 
 use super::LocalContext;
 use super::info::KEYSPACE_COMMAND;
-use crate::cluster::UPGRADE_HINT;
 use crate::redis::command::{help_reply, parse_subcommand};
 use crate::redis::gate::environment::{
     CONSTANT_PARAMETERS, Environment, MAXMEMORY_PARAMETER, NOTIFY_KEYSPACE_EVENTS,
@@ -90,9 +89,7 @@ pub(crate) fn finish_config_get(
     }
     let notifications = match reply {
         Reply::Bulk(flags) => Some(flags),
-        error if mentions_notifications(patterns) && !error.is_unknown_command_error() => {
-            return error;
-        }
+        error if mentions_notifications(patterns) => return error,
         _ => None,
     };
     list_parameters(patterns, notifications, env).unwrap_or_else(Reply::from)
@@ -102,7 +99,7 @@ pub(crate) fn finish_config_get(
 /// the gate's own parameters can then be changed without another permission check.
 pub(crate) fn finish_config_set(args: &[Bytes], reply: Reply, env: &mut Environment) -> Reply {
     if !matches!(reply, Reply::Bulk(_)) {
-        return map_unsupported_error(reply);
+        return reply;
     }
     let (parameters, _) =
         env.parameters().with_updates(args).expect("the arguments were already validated");
@@ -130,11 +127,6 @@ fn list_parameters(
 /// Whether one of the arguments is `notify-keyspace-events`.
 pub(crate) fn mentions_notifications(args: &[Bytes]) -> bool {
     args.iter().any(|arg| arg.eq_ignore_ascii_case(NOTIFY_KEYSPACE_EVENTS.as_bytes()))
-}
-
-/// Replaces an error caused by outdated nodes with a request to upgrade them.
-pub(super) fn map_unsupported_error(error: Reply) -> Reply {
-    if error.is_unknown_command_error() { Reply::error(UPGRADE_HINT) } else { error }
 }
 
 /// The patterns of `CONFIG GET`, in lower case.

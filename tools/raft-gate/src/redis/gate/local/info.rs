@@ -30,11 +30,11 @@ impl LocalContext<'_> {
         if let Some(error) = info_error(client, self.env) {
             return error.into();
         }
-        // `Stats` needs the count of expired keys. Nodes that support execution reports include it
+        // `Stats` needs the count of expired keys. The nodes include it
         // in every response, so the same query refreshes it.
         let needs_nodes = is_section_requested(requested, "Keyspace")
             || is_section_requested(requested, "Memory")
-            || (self.env.nodes_support_reports() && is_section_requested(requested, "Stats"));
+            || is_section_requested(requested, "Stats");
         // While the rest of a failed pipeline is being rejected, none of its commands are sent to
         // the cluster.
         if !needs_nodes || client.pipeline.rejection_reply().is_some() {

@@ -8,11 +8,9 @@ use bytes::Bytes;
 use raft_commands::redis::{ArgError, Args, Reply};
 
 use super::LocalContext;
-use super::config::{NOTIFICATIONS_COMMAND, map_unsupported_error};
 use crate::redis::gate::clients::{Clients, SubscriptionAction, SubscriptionPurpose};
 use crate::redis::gate::types::{
-    BatchKind, CallJob, ClientId, Continuation, Disposition, HandlerResult, TrackingMode,
-    TrackingOptions, TrackingRequest,
+    ClientId, Disposition, HandlerResult, TrackingMode, TrackingOptions,
 };
 
 impl LocalContext<'_> {
@@ -33,33 +31,10 @@ impl LocalContext<'_> {
         let client = &self.clients[slot];
         client.check_mode_change(options.mode)?;
         let topics = client.tracking_topics(options.mode, prefixes)?;
-        let request = TrackingRequest { options, topics };
-        if self.env.nodes_support_reports() {
-            self.subscribe_to_keys(slot, request);
-            return Ok(Disposition::Started);
-        }
-        // An older leader would close the link on receiving a subscription to keys. So first probe
-        // with a command that fails unless all nodes support tracking. They do from the same
-        // feature level as batch reports, hence `nodes_support_reports`.
-        let continuation = Continuation::EnableTracking(Box::new(request));
-        let job = CallJob::new(client.database, vec![NOTIFICATIONS_COMMAND.into()], continuation);
-        Ok(self.outboxes.submit(slot, BatchKind::Read, job, self.clients, self.env))
-    }
-
-    /// Continues `CLIENT TRACKING ON` after the nodes' reply has shown their version.
-    pub(crate) fn resume_tracking(&mut self, id: ClientId, request: TrackingRequest, reply: Reply) {
-        if !matches!(reply, Reply::Bulk(_)) {
-            return self.clients.finish_command(id, &map_unsupported_error(reply), self.env);
-        }
-        self.env.on_reports_supported();
-        self.subscribe_to_keys(id.slot, request);
-    }
-
-    fn subscribe_to_keys(&mut self, slot: usize, request: TrackingRequest) {
-        let TrackingRequest { options, topics } = request;
         let action = SubscriptionAction::Subscribe;
         let purpose = SubscriptionPurpose::Tracking(options);
         self.registries.change_topics(slot, action, topics, purpose, self.clients, self.env);
+        Ok(Disposition::Started)
     }
 }
 

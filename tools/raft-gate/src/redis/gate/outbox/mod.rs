@@ -334,9 +334,8 @@ impl Outboxes {
         batch.calls.wants_log = !batch.calls.scripts.is_empty() && is_script_log_enabled();
         let for_scheduling = (batch.kind == BatchKind::Executed).then_some(MIN_SLOW_TIME);
         let thresholds = env.parameters().slow_log_threshold().into_iter().chain(for_scheduling);
-        batch.report_request =
-            ReportRequest { slow_threshold: thresholds.min().filter(|_| !self.is_simulated) };
-        batch.calls.report = env.nodes_support_reports().then_some(batch.report_request);
+        let slow_threshold = thresholds.min().filter(|_| !self.is_simulated);
+        batch.calls.report = Some(ReportRequest { slow_threshold });
         WorkItem::Batch(batch)
     }
 

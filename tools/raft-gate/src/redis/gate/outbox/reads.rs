@@ -33,7 +33,7 @@ impl Outboxes {
     pub(crate) fn poll_express_read(&mut self, user: UserId, env: &Environment) -> Option<Batch> {
         let (reads, now) = (&mut self.by_user[user].reads, env.now());
         let index = reads.iter().position(|it| !it.is_bulk && it.linger_deadline <= now);
-        let mut batch = reads.remove(index.filter(|_| env.nodes_support_express_reads())?)?;
+        let mut batch = reads.remove(index?)?;
         let delay = reads.iter().filter_map(|it| it.skipped_at).min().map(|at| now.since(at));
         let queue_delay_ms = delay.unwrap_or_default().as_millis().try_into().unwrap_or(u32::MAX);
         batch.calls.express = Some(Express { queue_delay_ms });

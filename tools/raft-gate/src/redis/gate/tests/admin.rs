@@ -41,7 +41,6 @@ fn command_stats_count_each_pipelined_reply() {
 #[test]
 fn only_reads_count_as_hits_and_misses() {
     let (mut harness, client) = Harness::with_client();
-    harness.gate.env.on_reports_supported();
     harness.send(
         client,
         &encode_pipeline("SET k v PX 5; HSET h f v; MGET k k x; HGET h g; LPOP l; TTL k"),
@@ -56,7 +55,6 @@ fn only_reads_count_as_hits_and_misses() {
 fn slow_log_excludes_calls_that_only_waited() {
     static CLOCK_READS: AtomicU64 = AtomicU64::new(0);
     let (mut harness, client) = Harness::with_client();
-    harness.gate.env.on_reports_supported();
     // The clock is read before the first call, and after each one. So the second call takes 20 ms.
     harness.node.env.clock = || match CLOCK_READS.fetch_add(1, Ordering::Relaxed) {
         0 | 1 => Duration::ZERO,
@@ -75,7 +73,6 @@ fn slow_log_excludes_calls_that_only_waited() {
 #[test]
 fn config_set_and_slow_log_require_admin_and_tokens_are_not_logged() {
     let mut harness = Harness::with_users();
-    harness.gate.env.on_reports_supported();
     // `ann` is an admin, and `bot` is not.
     let ann = harness.connect_as("ann");
     check_replies(&mut harness, ann, &[("CONFIG SET slowlog-log-slower-than 0", "+OK")]);

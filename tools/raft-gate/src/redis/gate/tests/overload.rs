@@ -51,7 +51,6 @@ fn batch_with_little_time_left_goes_last_or_stays_unsent() {
 fn commands_pass_those_that_have_twice_been_slow() {
     static MILLIS: AtomicU64 = AtomicU64::new(0);
     let (mut harness, client) = Harness::with_client();
-    harness.gate.env.on_reports_supported();
     check_replies(&mut harness, client, &[("CONFIG SET slowlog-log-slower-than -1", "+OK")]);
     harness.node.env.clock = || Duration::from_millis(MILLIS.fetch_add(100, Ordering::Relaxed));
     let send_both = |harness: &mut Harness, slow_count| {
@@ -95,7 +94,6 @@ fn new_command_does_not_join_a_batch_that_stays_unsent() {
 /// A harness whose keys `small` and `large` have values, and the replies to a `GET` of each.
 fn harness_with_values() -> (Harness, [String; 2]) {
     let (mut harness, client) = Harness::with_client();
-    harness.gate.env.on_express_reads_supported();
     let replies = [("small", 1), ("large", 200_000)].map(|(key, bytes)| {
         let value = "v".repeat(bytes);
         assert_eq!(harness.call(client, &["SET", key, &value]), "+OK\r\n");

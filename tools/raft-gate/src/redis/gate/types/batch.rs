@@ -19,7 +19,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_commands::redis;
-use raft_commands::redis::report::ReportRequest;
 use raft_commands::redis::{Database, Reply, Script};
 use raft_model::Time;
 use raft_state::kv::{MAX_STEPS, TransactionBuilder};
@@ -87,8 +86,6 @@ pub(crate) struct Batch {
     pub(crate) transaction: TransactionBuilder,
     /// The payload of any other batch.
     pub(crate) calls: redis::Batch,
-    /// The execution statistics to request in `calls`, if the nodes turn out to support them.
-    pub(crate) report_request: ReportRequest,
     /// One item per command, in insertion order.
     pub(in crate::redis::gate) items: Vec<BatchItem>,
     /// Whether the batch is for large commands, large replies and long pipelines. Those have batches

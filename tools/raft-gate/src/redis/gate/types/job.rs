@@ -3,7 +3,6 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use bytes::Bytes;
-use raft_commands::redis::link::Topic;
 use raft_commands::redis::table::CommandSpec;
 use raft_commands::redis::{ArgError, Call, Database, Script};
 use raft_model::Time;
@@ -41,8 +40,6 @@ pub(crate) enum Continuation {
     /// Completes `CONFIG GET` or `CONFIG SET` with these arguments. The reply has the cluster's parameters.
     ConfigGet(Vec<Bytes>),
     ConfigSet(Vec<Bytes>),
-    /// Turns tracking on, if the reply shows that the nodes support it.
-    EnableTracking(Box<TrackingRequest>),
     /// Completes a transaction: applies its `SELECT`, and runs these commands locally.
     Exec(Vec<LocalCommand>),
 }
@@ -96,13 +93,6 @@ pub(crate) enum TrackingMode {
     OptOut,
     /// All keys that match one of the client's prefixes, whether or not it has read them.
     Broadcast,
-}
-
-/// A valid `CLIENT TRACKING ON`.
-#[derive(Debug)]
-pub(crate) struct TrackingRequest {
-    pub(crate) options: TrackingOptions,
-    pub(crate) topics: Vec<Topic>,
 }
 
 /// A command of a transaction that the gate executes locally, after the nodes have executed the

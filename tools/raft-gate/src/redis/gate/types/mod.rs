@@ -15,7 +15,7 @@ pub(crate) use self::errors::{
 };
 pub(crate) use self::job::{
     BlockingCall, CallJob, Continuation, LocalCommand, QueueId, TrackingMode, TrackingOptions,
-    TrackingRequest, find_cacheable,
+    find_cacheable,
 };
 use super::users::UserId;
 

@@ -7,7 +7,8 @@ use std::time::Duration;
 use raft_archive::archiver::{self, LogHead};
 use raft_archive::{ArchiveError, ClusterHash, DualTimestamp};
 use raft_client::{Client, ClientError, Endpoint, RejectionReason};
-use raft_model::{ClockOffset, Index, LogId, Member, Term};
+use raft_model::feature_level::{MIN_FEATURE_LEVEL, UPGRADE_ADVICE};
+use raft_model::{Index, LogId, Member, Term};
 use raft_state::kv::CheckpointReport;
 use raft_storage::SnapshotHeader;
 use raft_wire::{HelloRejection, LogPage, LogRequest, StatusRole};
@@ -76,6 +77,12 @@ impl archiver::LeaderConnection for LeaderClient {
         if status.role != StatusRole::Leader || status.node != self.member {
             return Err(ArchiveError::NoLeader);
         }
+        // An older leader may record no dates, without which the archive's times would be wrong.
+        match status.feature_level {
+            0 => return Err(ArchiveError::NoLeader),
+            1..MIN_FEATURE_LEVEL => return Err(ArchiveError::Transient(UPGRADE_ADVICE)),
+            _ => {}
+        }
         // This log id doesn't exist until a new leader has applied an entry of its own term.
         // Reading the empty range after it checks that, and also returns where the log starts.
         let last = LogId::new(status.term, status.applied);
@@ -91,7 +98,6 @@ impl archiver::LeaderConnection for LeaderClient {
             last,
             last_time: status.applied_time,
             timestamp,
-            has_dates: status.feature_level >= ClockOffset::FEATURE_LEVEL,
             checkpoint,
             compacted: page.base,
         })

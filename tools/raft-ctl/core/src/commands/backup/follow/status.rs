@@ -14,14 +14,7 @@ pub(super) fn send_status(
     client: &mut Client,
     status: ArchiverStatus,
 ) -> Result<Option<ArchiveState>, ClientError> {
-    match query_archive_state(client, &AdminRequest::ArchiverReport(status)) {
-        // Nodes of version 0.9 don't support this request.
-        Err(ClientError::Refused(_)) => query_archive_state(
-            client,
-            &AdminRequest::Archive { report: status.to_legacy_report() },
-        ),
-        response => response,
-    }
+    query_archive_state(client, &AdminRequest::ArchiverReport(status))
 }
 
 /// Returns the endpoints of the current members. A member that is down keeps its known address,
@@ -56,10 +49,7 @@ pub fn archive_age(cluster: &ClusterStatus, context: &Context) -> Option<Duratio
         .nodes
         .iter()
         .find(|node| node.status().is_some_and(|status| status.node == member))?;
-    // Nodes of older versions reject this request.
-    query_archive_state(&mut node.client(context), &AdminRequest::Archive { report: None })
-        .ok()??
-        .age
+    query_archive_state(&mut node.client(context), &AdminRequest::Archive).ok()??.age
 }
 
 fn query_archive_state(
