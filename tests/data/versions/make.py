@@ -4,31 +4,35 @@
 tests/data/versions/make.py FOLDER_WITH_THE_PROGRAMS tests/data/versions/VERSION
 """
 
-import atexit
 import base64
 import http.client
 import json
 import pathlib
 import shutil
-import signal
 import socket
 import subprocess
 import sys
-import tempfile
 import threading
 import time
 
-sys.path.append(str(pathlib.Path(__file__).resolve().parents[3] / "tools/raft-gate/checks"))
-
-from programs import Program, configuration, free_ports, wait_for
+from recording import (
+    STORAGE,
+    WORK,
+    Program,
+    configuration,
+    free_ports,
+    launch,
+    node_status,
+    pack,
+    run_ctl,
+    settled_status,
+    shut_down,
+    wait_for,
+)
 
 PROGRAMS, RESULT = (pathlib.Path(argument).absolute() for argument in sys.argv[1:3])
-WORK = pathlib.Path(tempfile.mkdtemp(prefix="raft-versions-"))
 HOST = "127.0.0.1"
 PORTS = dict(enumerate(free_ports(2), 1))
-
-# The files of the log are as small as they can be.
-STORAGE = "[Storage]\nSegmentSize = 16MiB\nMinFreeSpace = 0\n"
 
 
 def configure(file: str, nodes: list[int]) -> None:
@@ -39,11 +43,7 @@ def configure(file: str, nodes: list[int]) -> None:
 
 def start(program: str, *arguments: str, file: str = "one.ini") -> Program:
     """Start one of the version's programs."""
-    started = Program(program, [str(PROGRAMS / program), "-c", file, *arguments], WORK)
-    started.start()
-    # If this program fails, no process stays behind.
-    atexit.register(started.kill)
-    return started
+    return launch(PROGRAMS / program, "-c", file, *arguments)
 
 
 def start_node() -> Program:
@@ -53,24 +53,9 @@ def start_node() -> Program:
     return node
 
 
-def shut_down(program: Program) -> None:
-    """End a program in good order. Unlike `Program.stop`, this never falls back to a kill."""
-    program.send(signal.SIGTERM)
-    wait_for(f"the end of {program.name}", lambda: not program.processes())
-
-
-def ctl(*arguments, port=PORTS[1], may_fail=False, **options):
+def ctl(*arguments, port=PORTS[1], **options):
     """Run raft-ctl and return its output."""
-    command = [PROGRAMS / "raft-ctl", "--endpoints", f"{HOST}:{port}", *arguments]
-    done = subprocess.run(
-        command,
-        stdout=subprocess.PIPE,
-        text=True,
-        check=not may_fail,
-        timeout=60,
-        **{"cwd": WORK, "input": "", **options},
-    )
-    return done.stdout
+    return run_ctl(PROGRAMS, f"{HOST}:{port}", *arguments, **options)
 
 
 def write_everything():
@@ -177,14 +162,11 @@ def change_members(*options: str) -> None:
 
 
 def status():
-    return json.loads(ctl("status", "--json", may_fail=True))["nodes"][0]
+    return node_status(PROGRAMS, f"{HOST}:{PORTS[1]}")
 
 
 def settled():
-    """Wait until the last entry is a point, at which the node tells the hash of its state."""
-    while (node := status())["state_hash_index"] != node["applied"]:
-        time.sleep(0.1)
-    return node
+    return settled_status(PROGRAMS, f"{HOST}:{PORTS[1]}")
 
 
 LISTED = [
@@ -207,8 +189,7 @@ if HAS_GATE:
 def keep(name, node):
     """Keep the data directory of node 1, and what the node has in it when it starts again."""
     tarball = RESULT / f"{name}.tar.gz"
-    command = ["tar", "--sparse", "--owner=0", "--group=0", "-I", "gzip -9", "-cf", tarball, "1"]
-    subprocess.run(command, cwd=WORK / "data", check=True)
+    pack(tarball, WORK / "data", "1")
     again = start_node()
     lines = [f"$ state\n{node['state_hash_index']} {node['state_hash']}\n"]
     lines += (f"$ {line}\n{ctl(*line.split(), may_fail=True)}" for line in LISTED)
