@@ -69,6 +69,6 @@ def settled_status(programs: Path, address: str, number: int = 1) -> dict[str, A
 
 
 def pack(tarball: Path, directory: Path, *names: str) -> None:
-    """Write a tarball without the zeros of preallocated files."""
-    options = ["--sparse", "--hole-detection=raw", "--owner=0", "--group=0", "-I", "gzip -9"]
+    """Write a tarball of these files or folders."""
+    options = ["--sparse", "--owner=0", "--group=0", "-I", "gzip -9"]
     subprocess.run(["tar", *options, "-cf", tarball, *names], cwd=directory, check=True)

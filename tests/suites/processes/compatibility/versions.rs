@@ -1,5 +1,5 @@
 //! Compatibility tests against the fixtures in tests/data/versions: the data directories of earlier
-//! versions, and the recorded traffic of their `raft-ctl`. The README.md there describes the
+//! versions, and the recorded traffic of `raft-ctl` from 0.13 on. The README.md there describes the
 //! fixtures.
 
 use std::collections::BTreeMap;
@@ -19,13 +19,13 @@ use raft_wire::{
     Reply, ReplyBody, Request, RequestBody, TrafficKind,
 };
 
-/// Returns the fixture directory of each version.
-fn version_dirs() -> Vec<PathBuf> {
+/// Returns the fixture directory of each version that has `file`.
+fn version_dirs(file: &str) -> Vec<PathBuf> {
     let root = repo_path("tests/data/versions");
     let entries = fs::read_dir(root).expect("failed to read the directory");
     let paths = entries.map(|entry| entry.expect("failed to read a directory entry").path());
-    let dirs: Vec<PathBuf> = paths.filter(|path| path.join("wire.txt").exists()).collect();
-    assert!(!dirs.is_empty(), "no fixtures found");
+    let dirs: Vec<PathBuf> = paths.filter(|path| path.join(file).exists()).collect();
+    assert!(!dirs.is_empty(), "no fixture has {file}");
     dirs
 }
 
@@ -105,7 +105,7 @@ fn replay_state_hash(data_dir: &Path, last_index: Index) -> u128 {
 
 #[test]
 fn replaying_old_log_gives_recorded_state_hash() {
-    for version_dir in version_dirs() {
+    for version_dir in version_dirs("stopped.tar.gz") {
         for name in ["stopped", "killed"] {
             let cluster = cluster_from_fixture(&version_dir, name);
             let state = &read_transcript(&version_dir, name)["state"];
@@ -120,12 +120,8 @@ fn replaying_old_log_gives_recorded_state_hash() {
 
 #[test]
 fn node_reads_all_data_stored_by_earlier_versions() {
-    let has_reused = |version_dir: &PathBuf| version_dir.join("reused.tar.gz").exists();
-    assert!(version_dirs().iter().any(has_reused), "no fixture has a reused segment");
-    for version_dir in version_dirs() {
-        for name in
-            ["stopped", "killed"].into_iter().chain(has_reused(&version_dir).then_some("reused"))
-        {
+    for name in ["stopped", "killed", "reused"] {
+        for version_dir in version_dirs(&format!("{name}.tar.gz")) {
             let mut cluster = cluster_from_fixture(&version_dir, name);
             cluster.start_node(1);
             cluster.wait_for_leader();
@@ -149,7 +145,7 @@ fn node_reads_all_data_stored_by_earlier_versions() {
 
 #[test]
 fn backups_of_earlier_versions_can_be_restored() {
-    for version_dir in version_dirs() {
+    for version_dir in version_dirs("backup.snap") {
         let mut cluster = empty_cluster();
         let file = version_dir.join("backup.snap").display().to_string();
         let transcript = read_transcript(&version_dir, "backup");
@@ -269,7 +265,7 @@ fn with_renewed_leases(recorded: &[u8], received: &[u8]) -> Option<Bytes> {
 /// direction `>` means from the client.
 #[test]
 fn recorded_requests_get_the_same_replies() {
-    for version_dir in version_dirs() {
+    for version_dir in version_dirs("wire.txt") {
         let mut cluster = cluster_from_fixture(&version_dir, "stopped");
         cluster.start_node(1);
         cluster.wait_for_leader();

@@ -254,7 +254,7 @@ const QUERIES_SINCE_0_12: &[&str] = &[
 
 /// Writes both directions of a recorded connection to the files `sent` and `received`, for `log wire`.
 fn write_captures(cluster: &Cluster) {
-    let recording = include_str!("../../../../data/versions/0.10-released/wire.txt");
+    let recording = include_str!("../../../../data/versions/0.13-released/wire.txt");
     for (file, prefix) in [("sent", "0 > "), ("received", "0 < ")] {
         let hex: String = recording.lines().filter_map(|line| line.strip_prefix(prefix)).collect();
         let bytes: Vec<u8> = (0..hex.len())
