@@ -23,6 +23,7 @@ mod put_with_session;
 mod queries;
 mod ranges;
 mod reference_model;
+mod replay;
 mod session_budgets;
 mod session_nonces;
 mod session_owners;
