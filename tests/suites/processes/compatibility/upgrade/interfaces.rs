@@ -212,7 +212,7 @@ const QUERIES: &[&str] = &[
 
 /// Writes both directions of a recorded connection to the files `sent` and `received`, for `log wire`.
 fn write_captures(cluster: &Cluster) {
-    let recording = include_str!("../../../../data/versions/0.13/wire.txt");
+    let recording = include_str!("../../../../data/versions/0.13-released/wire.txt");
     for (file, prefix) in [("sent", "0 > "), ("received", "0 < ")] {
         let hex: String = recording.lines().filter_map(|line| line.strip_prefix(prefix)).collect();
         let bytes: Vec<u8> = (0..hex.len())
