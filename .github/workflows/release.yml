@@ -12,6 +12,23 @@ defaults:
     shell: bash
 
 jobs:
+  check:
+    runs-on: ubuntu-24.04
+    # The Rust version is that of ci.yml, since a new Clippy lint would fail the run.
+    container: rust:1.95-bookworm
+    timeout-minutes: 90
+    permissions:
+      contents: read
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v3
+        with:
+          init-shell: none
+      - run: git config --system --add safe.directory "$PWD"
+      - run: .ci/release
+
   build:
     runs-on: ubuntu-24.04
     # The image takes its libraries from the Debian on which it is made.
@@ -49,7 +66,7 @@ jobs:
 
   # Only this job has secrets, and it runs no code of a dependency. The runner has skopeo, jq, helm and gh.
   publish:
-    needs: build
+    needs: [check, build]
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     permissions:

@@ -86,12 +86,16 @@ fn interrupt(mut soak: Child) {
 fn soak_runs_each_job_once_per_commit_with_fresh_seeds() {
     let checkout = soak_checkout();
     let summary = checkout.run_expecting("tools/checks/soak", EXIT_PASSED);
-    for (kind, passed_count) in
-        [("seeds", 20), ("scope", 3), ("tests", 7), ("fuzz", 1), ("platform", 4), ("bug", 2)]
-    {
+    let passed_count = |kind: &str| {
+        let row = summary.lines().find(|line| line.starts_with(&format!("{kind} "))).unwrap();
         // The columns are: kind, passed, failed, missing.
-        assert_contains(&summary, &format!("\n{kind:8} {passed_count:6}       0        0 "));
-    }
+        let columns = Vec::from_iter(row.split_whitespace());
+        assert_eq!(columns[2..4], ["0", "0"], "{summary}");
+        columns[1].parse::<usize>().unwrap()
+    };
+    // The mocks determine these numbers, except that the soak adds a scope of its own.
+    assert_eq!(["scope", "fuzz", "bug"].map(passed_count), [3, 1, 2]);
+    assert!(!["seeds", "tests", "platform"].map(passed_count).contains(&0), "{summary}");
     let first_seeds = BTreeSet::from_iter(swept_seeds(&take_calls(&checkout, "sweep")));
     assert_eq!(first_seeds.len(), 5000);
 

@@ -26,7 +26,7 @@ FILES = {
 
 
 class Book(unittest.TestCase):
-    def build(self, changes: dict[str, str], finding: str = "") -> Path:
+    def build(self, changes: dict[str, str], finding: str = "", has_programs: bool = True) -> Path:
         root = Path(tempfile.mkdtemp())
         self.addCleanup(shutil.rmtree, root)
         real = {name: (ROOT / name).read_text() for name in ("tools/checks/book", "docs/book.toml")}
@@ -35,7 +35,7 @@ class Book(unittest.TestCase):
             (root / name).write_text(text)
             (root / name).chmod(0o755)
         subprocess.run(["git", "init", "--quiet", root], check=True)
-        command = [root / "tools/checks/book", root / "bin"]
+        command = [root / "tools/checks/book", *([root / "bin"] if has_programs else [])]
         ran = subprocess.run(command, capture_output=True, text=True, check=False)
         self.assertEqual(ran.returncode, 1 if finding else 0, ran.stderr)
         self.assertIn(finding, ran.stderr)
@@ -59,6 +59,7 @@ class Book(unittest.TestCase):
         ]:
             with self.subTest(finding):
                 self.build({file: text}, finding)
+                self.build({file: text}, finding, has_programs=False)
 
 
 if __name__ == "__main__":

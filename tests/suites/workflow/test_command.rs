@@ -34,17 +34,13 @@ fn checkout_without(missing: &[&str]) -> MockCheckout {
     for name in programs.chain(["cc", "node", "apt-get"]).filter(|name| !missing.contains(name)) {
         write_mock(&checkout, &format!("bin/{name}"), "");
     }
-    for name in ["bash", "cp", "dirname", "grep", "mkdir", "sed", "sort"] {
+    for name in ["bash", "cat", "cp", "dirname", "grep", "mkdir", "nice", "sed", "sort"] {
         let path = env::var("PATH").unwrap();
         let mut candidates = env::split_paths(&path).map(|dir| dir.join(name));
         let real_program = candidates.find(|file| file.exists()).unwrap();
         symlink(real_program, checkout.path("bin").join(name)).unwrap();
     }
-    write_mock(
-        &checkout,
-        "bin/cargo",
-        "echo ${FULL_TESTS:+full} ${TESTS_AS_ROOT:+sudo} cargo \"$@\"",
-    );
+    write_mock(&checkout, "bin/cargo", "echo ${TESTS_AS_ROOT:+sudo} cargo \"$@\"");
     write_mock(&checkout, "bin/id", "echo 0");
     write_mock(&checkout, "bin/sudo", "echo \"$@\" >>sudo.log; SUDO_USER=ann \"$@\"");
     write_mock(&checkout, "bin/unshare", "[ $(id) = 0 ] || [ $SUDO_USER ]");
@@ -75,17 +71,31 @@ fn runs_cargo_test_then_simulator_and_ignored_tests() {
     let checkout = checkout_without(&[]);
     let cargo = "cargo test --locked --no-fail-fast";
     let added_stages = format!(
-        "{cargo} --package raft-sim\n{cargo} --workspace --tests -- --ignored mounts parses traces\n\
-         {cargo} --workspace --tests -- --test-threads=1 --ignored drains\n\n\
+        "{cargo} --workspace --tests -- --ignored mounts parses traces\n{cargo} --package raft-sim\n\
+         {cargo} --workspace --tests -- --ignored --test-threads=1 drains\n\n\
          --full would add 1 tests.\nPASSED\n"
     );
     assert_eq!(run_tool(&checkout, "test", EXIT_PASSED), format!("{cargo}\n{added_stages}"));
     assert_eq!(run_tool(&checkout, "test --only-added", EXIT_PASSED), added_stages);
     let full_output = run_tool(&checkout, "test --full", EXIT_PASSED);
-    assert_contains(&full_output, "full cargo test");
+    assert_contains(&full_output, "cargo build --locked --release\n");
     assert_contains(&full_output, "mounts parses takes_long traces\n");
     assert_contains(&full_output, "drains\n\nPASSED");
     assert_contains(&run_tool(&checkout, "test --ful", EXIT_USAGE), "usage");
+}
+
+#[test]
+fn simulator_runs_beside_the_ignored_tests_but_not_beside_those_that_need_idle_cpus() {
+    let checkout = checkout_without(&[]);
+    checkout.run_expecting("mkfifo pipe", 0);
+    // Opening the FIFO blocks until the other side opens it too.
+    let cargo = "case $* in
+        *raft-sim) cat pipe >simulated ;;
+        *traces) echo done >pipe ;;
+        *drains) grep done simulated ;;
+        esac";
+    write_mock(&checkout, "bin/cargo", cargo);
+    run_tool(&checkout, "test --only-added", EXIT_PASSED);
 }
 
 #[test]

@@ -44,6 +44,10 @@ class Packages(unittest.TestCase):
             for file in OWN_LICENSES:
                 self.assertEqual(files.get(file), (ROOT / file).read_text(), f"{file} in {name}")
 
+    def test_node_and_its_tool_have_the_readme(self):
+        for name in ("raft-node", "raft-ctl"):
+            self.assertEqual(self.crates[name].get("README.md"), (ROOT / "README.md").read_text(), name)
+
     def test_tarball_has_the_licence_of_each_dependency(self):
         text = self.tarball["LICENSE-THIRD-PARTY"]
         self.assertEqual(set(re.findall(r"^==== (\S+) v(\S+): ", text, re.MULTILINE)), self.third_party)

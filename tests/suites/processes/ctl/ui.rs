@@ -14,5 +14,6 @@ fn web_ui_works_in_chromium() {
     let report =
         run(nodejs.env("PROGRAMS", ctl_binary.parent().expect("the path should have a parent")))
             .expect_code(0);
-    assert_contains(&report, &["# pass 8\n", "# fail 0\n"]);
+    assert_contains(&report, &["# pass ", "# fail 0\n", "# skipped 0\n", "# todo 0\n"]);
+    assert!(!report.contains("# pass 0\n"), "{report}");
 }

@@ -2,7 +2,6 @@
 //! crate to three nodes, and checks that the pages show only Rust code that other tests run.
 
 use std::fs;
-use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use raft_test_cluster::harness::{Cluster, ClusterSpec, isolated_command, repo_path, run};
@@ -16,7 +15,7 @@ const SHELL_PRELUDE: &str = r#"
 cargo() {
   "$CARGO" --offline "$@"
   if [ "$1" = new ]; then
-    cp raft/Cargo.lock "$2"
+    cp "$REPOSITORY/Cargo.lock" "$2"
     ln -s "$CARGO_TARGET_DIR" "$2/target"
   fi
 }
@@ -99,13 +98,15 @@ fn embedding_guide_builds_three_node_cluster_from_empty_crate() {
     let (host, _) = Cluster::new(&ClusterSpec::SINGLE_NODE).address(1);
     assert!(commands.contains("Host = 127.0.0.1"));
     let commands = commands.replace("127.0.0.1", &host.to_string());
+    // If the library's path changed with each run, cargo would compile all its crates again.
+    assert!(commands.contains(" --path ../raft "));
+    let commands = commands.replace(" --path ../raft ", " --path \"$REPOSITORY\" ");
     // Within this project, `cargo new` would add the crate to the workspace.
     let directory = tempfile::tempdir().unwrap();
-    symlink(repo_path(""), directory.path().join("raft")).unwrap();
 
     let mut shell = isolated_command(Path::new("bash"));
     shell.args(["-ec", &format!("{SHELL_PRELUDE}{commands}")]).current_dir(&directory);
-    shell.env("CARGO", env!("CARGO"));
+    shell.env("CARGO", env!("CARGO")).env("REPOSITORY", repo_path(""));
     shell.env("CARGO_TARGET_DIR", Path::new(env!("CARGO_TARGET_TMPDIR")).join("empty-crate"));
     shell.env("CARGO_PROFILE_DEV_DEBUG", "false").env("CARGO_INCREMENTAL", "0");
     assert_eq!(run(&mut shell).expect_code(0), expected_output);

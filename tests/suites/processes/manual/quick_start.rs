@@ -125,7 +125,7 @@ fn readme_and_tutorial_work_on_one_host() {
     assert_eq!(output.lines().filter(|line| *line == "hello").count(), 2, "{output}");
 
     let blocks = shell_blocks(README);
-    let ["tools/run\n", "cargo test\n", usage_blocks @ ..] = &blocks[..] else {
+    let ["tools/run\n", "cargo test --no-fail-fast\n", usage_blocks @ ..] = &blocks[..] else {
         panic!("the README's commands have changed: {blocks:?}")
     };
     // Five debug builds that run alongside other tests can't handle the full load.

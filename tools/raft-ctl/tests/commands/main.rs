@@ -16,7 +16,6 @@ mod inspection;
 mod mistakes;
 mod notices;
 mod offline;
-mod packages;
 mod permissions;
 mod recover;
 mod repair;
