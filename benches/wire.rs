@@ -69,7 +69,7 @@ fn append(criterion: &mut Criterion) {
             black_box(queued)
         });
     });
-    let mut reader = FrameReader::behind_greeting(TrafficKind::Peers);
+    let mut reader = FrameReader::after_handshake(TrafficKind::Peers);
     group.bench_function("decode", |bencher| {
         bencher.iter(|| decode_all(&mut reader, &stream));
     });
@@ -95,7 +95,7 @@ fn clients(criterion: &mut Criterion) {
     for id in 0..FRAMES_PER_ITERATION {
         encode_write(id, 5_000, &command, &mut stream);
     }
-    let mut reader = FrameReader::behind_greeting(TrafficKind::Requests);
+    let mut reader = FrameReader::after_handshake(TrafficKind::Requests);
     group.bench_function("decode_request", |bencher| {
         bencher.iter(|| decode_all(&mut reader, &stream));
     });

@@ -113,7 +113,15 @@
 //!
 //! # Stability
 //!
-//! [`client`], [`machine`], `embedded` and `cli` are stable, as are the types that they use from [`kv`], [`model`], [`wire`], `tls` and [`config`]: code that uses them works with every later version. The inner crates may change in any version.
+//! [`client`], [`machine`], `embedded` and `cli` are stable, as are the types that they use from
+//! [`kv`], [`model`], [`wire`], `tls` and [`config`].
+//!
+//! - A program that follows the manual of version 0.13, and its documentation of these modules,
+//!   keeps working.
+//! - A release breaks such a program only where its users gain from the change, and the release
+//!   notes then have the step to take.
+//! - Items that this documentation hides, and the inner crates, may change in any version.
+//! - Every release opens the data of all earlier releases.
 //!
 //! # Inside the node
 //!
@@ -122,9 +130,5 @@
 //! `cargo doc --no-deps --open` documents them all.
 
 mod api;
-mod compat;
 
 pub use api::*;
-#[doc(hidden)]
-#[allow(unused_imports, unreachable_pub, reason = "the module is empty without features")]
-pub use compat::*;

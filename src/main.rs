@@ -19,5 +19,5 @@ fn main() -> ExitCode {
     if let Some(exit_code) = raft_commands::lua::serve_if_child() {
         return exit_code;
     }
-    raft_node::cli::run_as(raft_kv_server::KV_STORE, std::env::args_os())
+    raft_cli::run_as(raft_kv_server::KV_STORE, std::env::args_os())
 }

@@ -113,7 +113,7 @@ impl BenchNode {
             threads: [log_thread, file_thread],
             report_rx,
             inputs: VecDeque::from(clients),
-            reply_reader: FrameReader::behind_greeting(TrafficKind::Replies),
+            reply_reader: FrameReader::after_handshake(TrafficKind::Replies),
             last_request_id: 0,
             writes_sent: 0,
             writes_completed: 0,

@@ -1,6 +1,4 @@
 //! The command-line interface of `raft`, usable with any state machine.
 
-#[doc(hidden)]
-pub use raft_cli::run_as;
 #[doc(inline)]
 pub use raft_cli::{run, run_with};

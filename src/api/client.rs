@@ -40,8 +40,6 @@
 #[cfg(feature = "tls")]
 #[doc(inline)]
 pub use raft_client::ClientAuthFiles;
-#[doc(hidden)]
-pub use raft_client::compat::client::*;
 #[cfg(feature = "tokio")]
 #[doc(inline)]
 pub use raft_client::{
@@ -53,22 +51,11 @@ pub use raft_client::{
     ClientSetup, CommandResult, Endpoint, EndpointError, EventDetails, IncrementResult,
     InspectedKey, InspectedPages, InspectedRange, InspectedSession, InspectionResult,
     IntoClientSetup, KeyDetails, KeyEvent, KeyEventKind, KeyExpiry, Lock, LockWaiter,
-    NamedSessions, NodeInfo, Options, Page, Pages, Pipeline, PipelineResponse, ReadResponse,
-    Record, RejectedError, RejectionReason, ScanInterruptedError, SequenceOutcome, StepResult,
-    SwapResult, Ticket, TransactionResult, UnknownOutcomeError, UnknownOutcomeReason, Value, Watch,
-    WatchBatch, WatchError, WriteResponse, WriteResult, holder, query_each_node, rules, survey,
-    survey_with,
-};
-#[doc(hidden)]
-pub use raft_client::{
-    Call, CallAction, CallEvent, Channel, ChannelEvent, ClientRequest, ConnectError, Connection,
-    ConnectionError, ConnectionLostError, DialRequest, Dispatcher, HandshakeOptions, LeaderFinder,
-    LeaderInfo, LeaderProbe, ReplyReader, Sequencer, Session, WatchAction, WatchCall, dial,
-    resolve,
+    NamedSessions, Options, Page, Pages, Pipeline, PipelineResponse, ReadResponse, Record,
+    RejectedError, RejectionReason, ScanInterruptedError, SequenceOutcome, StepResult, SwapResult,
+    Ticket, TransactionResult, UnknownOutcomeError, UnknownOutcomeReason, Value, Watch, WatchBatch,
+    WatchError, WriteResponse, WriteResult, holder, query_each_node, rules, survey, survey_with,
 };
 #[cfg(feature = "history")]
 #[doc(inline)]
 pub use raft_client::{KeyChange, KeyHistory, ValueAt};
-#[cfg(feature = "tokio")]
-#[doc(hidden)]
-pub use raft_client::{RemainingParts, SequenceGuard};

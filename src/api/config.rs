@@ -7,15 +7,9 @@
 //!
 //! The format is that of Python's `configparser`; docs/guide/reference/raft-ini.md lists all keys.
 
-#[doc(hidden)]
-pub use raft_ops::config::compat::*;
 #[doc(inline)]
 pub use raft_ops::config::{
     Address, CertificateNames, ClientConfig, ClusterConfig, Config, Diagnostic, Diagnostics,
     ListenAddress, LoadedConfig, Location, NodeConfig, Overrides, Role, Severity, SnapshotConfig,
     StorageClass, StorageConfig, SyncPolicy, TlsConfig, TlsMode, find_default_file, load, parse,
-};
-#[doc(hidden)]
-pub use raft_ops::config::{
-    DEFAULT_PATHS, GateConfig, MaxArchiveAge, parse_duration, parse_size, reference,
 };

@@ -4,8 +4,6 @@
 //! Commands, queries and responses each have one encoding, described in docs/specs/state-machine.md. The
 //! session and user types are here too, although they apply to every state machine.
 
-#[doc(hidden)]
-pub use raft_state::kv::compat::*;
 #[doc(inline)]
 pub use raft_state::kv::{
     AccessRight, Action, ApplyError, ApplyResult, CACHED_RESPONSE_OVERHEAD, Checkpoint,
@@ -24,9 +22,4 @@ pub use raft_state::kv::{
     UNKNOWN_CREATION, User, UserCommand, UserQuery, UserQueryResponse, WatchQuery, WriteDetails,
     check_command, check_settings, has_nested_response, is_valid_name, required_feature_level,
     sets_values,
-};
-#[doc(hidden)]
-pub use raft_state::kv::{
-    Effect, ExecutedCommand, ExecutionResult, FOREIGN_SESSION_RESPONSE, Fields,
-    GATE_SESSION_PREFIX, LEASE_PREFIX, MAPS_LEVEL, Map, MapKind, TypedValue,
 };

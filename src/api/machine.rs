@@ -11,5 +11,3 @@ pub use raft_state::machine::SerdeMachine;
 pub use raft_state::machine::{
     Bookmark, BytesMut, Commit, Context, Error, Machine, SnapshotChunks, StateMachine,
 };
-#[doc(hidden)]
-pub use raft_state::machine::{SnapshotChunks as Chunks, custom as own};

@@ -1,6 +1,5 @@
 //! The stable API. Each module lists its re-exports explicitly, so a new public item in an inner
-//! crate never becomes stable by accident. Hidden items are kept for compatibility with earlier
-//! releases.
+//! crate never becomes stable by accident.
 
 #[cfg(feature = "node")]
 pub mod cli;

@@ -6,17 +6,6 @@
 //!
 //! Log entries and the messages between members are in the crate `raft-model`.
 
-#[doc(hidden)]
-pub use raft_model::compat::*;
-#[doc(hidden)]
-pub use raft_model::{
-    AppendEntries, AppendEntriesReply, AuditActor, AuditKind, AuditRecord, Batch, BatchBuilder,
-    Bootstrap, BootstrapEntry, ClockOffset, ENTRY_FORMAT, ENTRY_HEADER_BYTES, EntryHeader,
-    EntryKind, EntryMeta, EntryRef, HardState, Hash128, HistoryId, IndexRange, InitialState,
-    InstallSnapshot, InstallSnapshotReply, Lineage, Message, MessageBody, PeerMatch,
-    PermissionEntries, ReadIndexId, Round, SnapshotProgress, SplitMix64, TermRun, WriteSeq,
-    etcd_trailer,
-};
 #[doc(inline)]
 pub use raft_model::{
     BatchError, Boot, ByteReader, ClusterId, Configuration, DecodeError, EntryError, Epoch,

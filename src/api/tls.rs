@@ -6,14 +6,8 @@
 //! [`CertificateNames`](crate::config::CertificateNames). The address at which a node is dialed
 //! isn't checked against its certificate.
 
-#[doc(hidden)]
-pub use raft_net::compat::tls::*;
 #[doc(inline)]
 pub use raft_net::tls::{
     Certificate, CertificateName, CertificateSubject, Credentials, FileTimestamps, LoadError,
     NameError, TlsError, TlsFiles, Validity, cluster_label,
-};
-#[doc(hidden)]
-pub use raft_net::tls::{
-    DecryptingReader, ExpectedPeer, FIRST_BYTE, ServerCertificate, TlsSession, TlsStream,
 };

@@ -17,8 +17,6 @@ mod asynchronous;
 mod auth;
 mod blocking;
 mod clock;
-#[doc(hidden)]
-pub mod compat;
 mod connection;
 mod dispatcher;
 #[doc(hidden)]
@@ -67,7 +65,6 @@ pub use request::outcome::{
 pub use request::watch_call::WatchError;
 pub use routing::endpoint::{Endpoint, EndpointError};
 pub use routing::leader_probe::{LeaderInfo, LeaderProbe};
-#[doc(hidden)]
 pub use rules::*;
 pub use setup::IntoClientSetup;
 pub use values::{

@@ -12,8 +12,6 @@
 
 pub use raft_net::resolve;
 
-#[doc(hidden)]
-pub use super::compat::rules::*;
 pub use super::connection::channel::{Channel, ChannelEvent, HandshakeOptions};
 pub use super::connection::dial::dial;
 pub use super::connection::{ConnectError, Connection, ConnectionLostError};

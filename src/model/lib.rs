@@ -26,8 +26,6 @@ mod bootstrap;
 mod clock_offset;
 mod clock_offsets;
 mod codec;
-#[doc(hidden)]
-pub mod compat;
 mod configuration;
 mod configuration_entry;
 mod crc;

@@ -1,8 +1,5 @@
 //! TLS and name resolution, for both nodes and clients.
 
-#[cfg(feature = "tls")]
-#[doc(hidden)]
-pub mod compat;
 mod resolver;
 #[cfg(feature = "tls")]
 pub mod tls;

@@ -90,8 +90,6 @@
 
 #![allow(missing_docs, reason = "this is no stable API")]
 
-#[doc(hidden)]
-pub mod compat;
 mod directory;
 mod disk;
 mod epoch;

@@ -41,8 +41,6 @@ mod archive;
 mod bootstrap;
 mod capture;
 mod codes;
-#[doc(hidden)]
-pub mod compat;
 mod data_age;
 mod error;
 mod event_page;

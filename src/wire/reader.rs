@@ -115,13 +115,6 @@ impl FrameReader {
         FrameReader::new(None, traffic)
     }
 
-    /// The former name of [`FrameReader::after_handshake`].
-    #[doc(hidden)]
-    #[must_use]
-    pub fn behind_greeting(traffic: TrafficKind) -> FrameReader {
-        FrameReader::after_handshake(traffic)
-    }
-
     fn new(pending_handshake: Option<HandshakeKind>, traffic: TrafficKind) -> FrameReader {
         let buffer = BytesMut::new();
         FrameReader {

@@ -15,7 +15,7 @@ fn decode_example(name: &str, traffic: TrafficKind) -> DecodedFrame {
         .flat_map(|line| line.split("  ").next().into_iter().flat_map(str::split_whitespace))
         .map(|digits| u8::from_str_radix(digits, 16).expect("two hexadecimal digits"))
         .collect();
-    let mut reader = FrameReader::behind_greeting(traffic);
+    let mut reader = FrameReader::after_handshake(traffic);
     reader.fill(&mut &bytes[..], usize::MAX).expect("reading from a slice can't fail");
     reader
         .next_frame()

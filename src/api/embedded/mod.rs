@@ -41,8 +41,6 @@ pub use self::logging::recording_logger;
 use self::progress::{Progress, Status};
 use self::settings::InlineConfig;
 pub use self::test_cluster::TestCluster;
-#[doc(hidden)]
-pub use self::{NodeStoppedError as Stopped, recording_logger as recording};
 
 /// The startup options of a [`Node`].
 #[non_exhaustive]

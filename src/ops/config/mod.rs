@@ -1,8 +1,6 @@
 //! Loads and validates raft.ini, with overrides from flags and the environment.
 
 mod certificate_names;
-#[doc(hidden)]
-pub mod compat;
 mod diagnostics;
 mod disk_space;
 mod effective;

@@ -4,8 +4,6 @@
 mod action;
 mod changes;
 mod command;
-#[doc(hidden)]
-pub mod compat;
 mod condition;
 mod defragmenter;
 mod detailed_event;
@@ -39,12 +37,16 @@ mod value;
 mod write;
 
 pub use action::Action;
-pub use changes::{BatchChanges, Change, ChangeBuffer, ChangeKind};
+pub use changes::{BatchChanges, Change, ChangeBuffer, ChangeKind, KeyVersion};
 pub use command::{Command, check_command, required_feature_level, sets_values};
 pub use condition::{Comparand, CompareOp, Condition};
+pub use defragmenter::Defragmenter;
 pub use detailed_event::{DetailedEvent, WatchQuery, WriteDetails};
+pub use effect::{Effect, ExecutedCommand};
 pub use event::{Event, EventKind};
+pub use execution::ExecutionResult;
 pub use expiry::{Expiry, ExpiryPolicy, MAX_TIME_TO_LIVE};
+pub use expiry_index::OwnedExpiry;
 pub use inspection::{
     InspectedKey, InspectedPage, InspectedPart, InspectedSession, Inspection, RangeQuery,
 };
@@ -52,6 +54,7 @@ pub use inspection_pages::{InspectionPosition, InspectionProgress};
 pub use item::{Item, PageItem, PreviousState, UNKNOWN_CREATION};
 pub use limits::{MAX_RANGE_KEYS, MAX_RETURNED_VALUE_BYTES, MAX_STEPS};
 pub use lookup::{KeyState, Lookup};
+pub use map::{Fields, MAPS_LEVEL, Map, MapKind};
 pub use operation::{ExpectedState, Operation};
 pub use query::{MAX_RESPONSE_BYTES, Query, Scan};
 pub use read::EmptyPagePolicy;
@@ -60,19 +63,9 @@ pub use response::has_executed_response;
 pub use response::{Response, has_nested_response};
 pub use snapshot::Loader;
 pub use state::{Machine, State};
-pub use store::KEY_OVERHEAD_BYTES;
-pub use store::{PreparedStore, Store};
+pub use store::{KEY_OVERHEAD_BYTES, PreparedStore, Store, TypedValue};
 pub use transaction::{Transaction, TransactionBuilder};
 pub use value::Value;
-pub use {changes::KeyVersion, expiry_index::OwnedExpiry};
-#[doc(hidden)]
-pub use {
-    defragmenter::Defragmenter,
-    effect::{Effect, ExecutedCommand},
-    execution::ExecutionResult,
-    map::{Fields, MAPS_LEVEL, Map, MapKind},
-    store::TypedValue,
-};
 
 pub use crate::machine::apply::{ApplyError, ApplyResult};
 pub use crate::machine::checkpoint::{
@@ -84,20 +77,16 @@ pub use crate::machine::fields::{
     MAX_COMMAND_BYTES, MAX_KEY_BYTES, MAX_KEYS, MAX_SESSION_NAME_BYTES,
 };
 pub use crate::machine::sessions::{
-    CACHED_RESPONSE_OVERHEAD, CommandRejection, MAX_SESSION_KEYS, SESSION_WINDOW, SequenceOutcome,
-    SessionState,
+    CACHED_RESPONSE_OVERHEAD, CommandRejection, GATE_SESSION_PREFIX, LEASE_PREFIX,
+    MAX_SESSION_KEYS, SESSION_WINDOW, SequenceOutcome, SessionState,
 };
-#[doc(hidden)]
-pub use crate::machine::sessions::{GATE_SESSION_PREFIX, LEASE_PREFIX};
 pub use crate::machine::settings::{Settings, check_settings};
 pub use crate::machine::snapshot::{LAYOUT as IMAGE_LAYOUT, LoadError, SnapshotImage};
-#[doc(hidden)]
-pub use crate::machine::users::FOREIGN_SESSION_RESPONSE;
 pub use crate::machine::users::{
-    AccessRight, KeyRange, MAX_NAME_BYTES, MAX_PREFIX_BYTES, MAX_PREFIXES, MAX_ROLES,
-    MAX_ROLES_PER_USER, MAX_TOKENS, MAX_USERS, PERMISSIONS_LEVEL, PermissionChange,
-    PermissionRejection, Permissions, Privilege, Role, TokenHash, User, UserCommand, UserQuery,
-    UserQueryResponse, is_valid_name,
+    AccessRight, FOREIGN_SESSION_RESPONSE, KeyRange, MAX_NAME_BYTES, MAX_PREFIX_BYTES,
+    MAX_PREFIXES, MAX_ROLES, MAX_ROLES_PER_USER, MAX_TOKENS, MAX_USERS, PERMISSIONS_LEVEL,
+    PermissionChange, PermissionRejection, Permissions, Privilege, Role, TokenHash, User,
+    UserCommand, UserQuery, UserQueryResponse, is_valid_name,
 };
 
 #[cfg(test)]

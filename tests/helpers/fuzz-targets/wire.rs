@@ -143,7 +143,7 @@ impl ReaderMode {
         match self {
             ReaderMode::Inbound => FrameReader::inbound(),
             ReaderMode::Outbound(kind) => FrameReader::outbound(kind),
-            ReaderMode::Established(traffic) => FrameReader::behind_greeting(traffic),
+            ReaderMode::Established(traffic) => FrameReader::after_handshake(traffic),
         }
     }
 }

@@ -262,7 +262,7 @@ impl Cluster {
     /// Gives `node_id` a new connection to `peer_id`. `boot` is the number of times that the peer
     /// claims to have started.
     fn connect(&mut self, node_id: u16, peer_id: u16, boot: Boot) {
-        let reader = FrameReader::behind_greeting(TrafficKind::Peers);
+        let reader = FrameReader::after_handshake(TrafficKind::Peers);
         self.node(node_id).inbound.insert(peer_id, (BytesMut::new(), reader));
         let address = format!("host{peer_id}:3111");
         let (peer, max_feature_level) = (member(peer_id), FEATURE_LEVEL);

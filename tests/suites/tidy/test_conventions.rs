@@ -69,17 +69,6 @@ fn every_suite_and_benchmark_is_listed_in_a_manifest() {
 }
 
 #[test]
-fn library_api_of_every_release_is_compiled() {
-    let source = read_file("tests/suites/library/lib.rs");
-    for dir in fs::read_dir(repo_root().join("tests/data/versions")).unwrap() {
-        let name = dir.unwrap().file_name().into_string().unwrap();
-        if name == "0.1" || name.ends_with("-released") {
-            assert!(source.contains(&format!("/{name}/library.txt")), "{name} is missing");
-        }
-    }
-}
-
-#[test]
 fn tests_declare_their_prerequisites_and_never_skip_themselves() {
     let mut violations = Vec::new();
     for (file, text) in rust_files(&["src", "tests", "tools"]) {

@@ -33,7 +33,3 @@ pub use self::simulation::custom_machine::{
 };
 #[doc(inline)]
 pub use self::simulation::random::Random;
-
-// The names that earlier releases used.
-#[doc(hidden)]
-pub use self::{SimulationError as Failure, Violation as Finding, simulation as world};

@@ -104,7 +104,7 @@ impl Cluster {
         let (now, node) = (self.now, self.node(node_id));
         node.clients.entry(client).or_insert_with(|| {
             node.driver.handle(now, DriverInput::ClientConnected(client));
-            FrameReader::behind_greeting(TrafficKind::Replies)
+            FrameReader::after_handshake(TrafficKind::Replies)
         });
         // Like the shell, offer a short write to the direct path first.
         let is_short_write =

@@ -444,7 +444,7 @@ fn state_machine_panic_stops_embedded_node_and_ends_leadership() {
 fn panic_in_apply_aborts_process_and_reports_entry() {
     if env::var_os(SUBPROCESS_ENV_VAR).is_some() {
         let args = ["faulty", "-n", "1"].map(Into::into);
-        let code = raft_node::cli::run_as(MachineType::of::<PanickingMachine>(), args);
+        let code = raft_cli::run_as(MachineType::of::<PanickingMachine>(), args);
         panic!("the node exited without aborting: {code:?}");
     }
     let cluster = Cluster::new(&ClusterSpec { node_count: 1, ..ClusterSpec::default() });
