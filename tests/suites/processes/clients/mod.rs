@@ -3,6 +3,7 @@
 mod async_client;
 mod connect;
 pub(crate) mod coordination;
+mod errors;
 mod guard_failures;
 mod guards;
 mod limits;

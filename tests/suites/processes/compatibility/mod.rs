@@ -1,7 +1,6 @@
 //! Tests with the data, programs and configuration of earlier versions.
 
 mod locks;
-mod old_program;
 mod python_config;
 pub(crate) mod upgrade;
 mod versions;
