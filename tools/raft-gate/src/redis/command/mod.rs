@@ -3,12 +3,12 @@
 
 mod direct;
 mod docs;
-mod sequenced;
+mod once_transaction;
 mod subcommand;
 mod table;
 
 pub(crate) use direct::{CommandSize, CommandSteps, DirectCommand};
 pub(crate) use docs::handle_command_query;
-pub(crate) use sequenced::{ExpectedResponse, SequencedCommand};
+pub(crate) use once_transaction::{ExpectedResponse, SequencedCommand};
 pub(crate) use subcommand::{has_subcommands, help_reply, parse_subcommand, qualified_name};
 pub(crate) use table::{effective_mode, find};

@@ -2,14 +2,13 @@
 //! as store transactions.
 //!
 //! The cluster caches the response to such a *sequenced* command in the session. A retry may go
-//! through another gate, and gets the cached response. So gates of all versions must send a
-//! sequenced command in the same form. A version 0.8 gate sends the commands in this file as
-//! transactions. If it found a response from the leader's executor instead, it would tell its
-//! client that the command had no effect.
+//! through another gate, of this release or the previous one, and gets the cached response. A gate
+//! that expects a transaction's response, and finds one from the leader's executor, tells its
+//! client that the command had no effect. So the set of commands in this file, and the transaction
+//! of each, must not change.
 //!
-//! This compatibility is the only reason for the file. Without `RAFT.ONCE`, the leader's executor
-//! thread runs every command that isn't a [`DirectCommand`], a simple write that the store can
-//! apply by itself.
+//! Without `RAFT.ONCE`, the leader's executor thread runs every command that isn't a
+//! [`DirectCommand`], a simple write that the store can apply by itself.
 //!
 //! [`SequencedCommand::append_to`] builds the transaction, and returns the [`ExpectedResponse`].
 
