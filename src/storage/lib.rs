@@ -40,7 +40,9 @@
 //! let (node, incarnation) = (NodeId::new(1).unwrap(), Incarnation(1));
 //! let open = |seed| {
 //!     let (segment_bytes, sync) = (1 << 20, SyncMode::Always);
-//!     let options = OpenOptions { node, incarnation, seed, segment_bytes, sync, min_free_bytes: 0 };
+//!     let options = OpenOptions {
+//!         node, incarnation, seed, segment_bytes, sync, maps_all_appends: false, min_free_bytes: 0,
+//!     };
 //!     StorageDirectory::open(RealDisk, directory.path(), options, &mut || unreachable!("no snapshot"))
 //! };
 //!

@@ -21,7 +21,6 @@ pub struct CaptureReader<R> {
 
 /// An error that prevents reading the rest of a capture.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum CaptureError {
     /// Reading from the source failed.
     #[error(transparent)]

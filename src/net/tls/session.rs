@@ -193,24 +193,6 @@ impl TlsSession {
         }
     }
 
-    /// Whether the peer has closed the connection. `source` must be non-blocking. Pending data is
-    /// kept for the next read.
-    pub fn is_peer_closed(&mut self, source: &mut impl Read) -> bool {
-        loop {
-            match self.tls.process_new_packets() {
-                Ok(state) if state.peer_has_closed() => return true,
-                Ok(state) if state.plaintext_bytes_to_read() > 0 => return false,
-                Ok(_) => {}
-                Err(_) => return true,
-            }
-            match self.process_input(source) {
-                Ok(()) if !self.is_eof => {}
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return false,
-                _ => return true,
-            }
-        }
-    }
-
     /// Decrypts more input, reading from the socket unless bytes remain from the last read.
     pub(super) fn process_input(&mut self, source: &mut impl Read) -> io::Result<()> {
         if self.unread.is_empty() {

@@ -136,16 +136,12 @@ pub(crate) fn open(
         StorageClass::File => {
             let path = absolute_data_path(config, node);
             let type_and_sink = (machine_type, SnapshotLoader::background_sink as SinkFactory);
+            let options = OpenOptions {
+                maps_all_appends: settings.maps_all_appends,
+                ..open_options(config, node, random)
+            };
             (
-                open_and_recover(
-                    RealDisk,
-                    config,
-                    open_options(config, node, random),
-                    settings.maps_all_appends,
-                    &path,
-                    restore_path,
-                    type_and_sink,
-                ),
+                open_and_recover(RealDisk, config, options, &path, restore_path, type_and_sink),
                 Some(path),
             )
         }
@@ -183,7 +179,6 @@ pub fn open_on_disk<D: Disk>(
         disk,
         config,
         open_options(config, node, random),
-        false,
         &directory,
         restore_path,
         (machine_type, SnapshotLoader::sink),
@@ -206,7 +201,6 @@ fn open_and_recover<D: Disk>(
     disk: D,
     config: &Config,
     options: OpenOptions,
-    maps_all_appends: bool,
     directory: &Path,
     restore_path: Option<&Path>,
     (machine_type, make_sink): (MachineType, SinkFactory),
@@ -219,9 +213,6 @@ fn open_and_recover<D: Disk>(
         open_storage(&disk, directory, &options, &machine_type, make_sink, can_resume)?;
     if let Some(custom_instance) = machine_type.custom_machine() {
         custom_machine::prepare(custom_instance, &outcome, &disk, directory, can_resume)?;
-    }
-    if maps_all_appends {
-        outcome.map_all_appends();
     }
     let has_resumed = resumed_state.is_some();
     let (data_dir, report) = match outcome {
@@ -391,6 +382,7 @@ pub(crate) fn open_options(
             SyncPolicy::Always => SyncMode::Always,
             SyncPolicy::None => SyncMode::Deferred,
         },
+        maps_all_appends: false,
         min_free_bytes: config.storage.min_free_space,
     }
 }

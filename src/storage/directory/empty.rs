@@ -1,7 +1,5 @@
 //! A data directory that has no log yet, and the two ways to create one: bootstrap and restore.
 
-use std::sync::atomic::Ordering;
-
 use raft_model::{Boot, Bootstrap, BootstrapEntry, Epoch, LogId, LogTime, PermissionEntries};
 
 use crate::log::block::BLOCK_HEADER_BYTES;
@@ -24,19 +22,6 @@ pub enum OpenOutcome<D: Disk> {
     Empty(Box<EmptyDirectory<D>>),
     /// The node has a log.
     Recovered(Box<RecoveredStorage<D>>),
-}
-
-impl<D: Disk> OpenOutcome<D> {
-    /// From now on, writes even large blocks through the memory mapping.
-    // This can't be one of the `OpenOptions`, whose fields are fixed.
-    #[doc(hidden)]
-    pub fn map_all_appends(&self) {
-        let shared: &SharedStorage<D> = match self {
-            OpenOutcome::Empty(empty) => &empty.shared,
-            OpenOutcome::Recovered(recovered) => &recovered.writer.shared,
-        };
-        shared.maps_all_appends.store(true, Ordering::Relaxed);
-    }
 }
 
 /// A directory without a log.

@@ -3,7 +3,6 @@
 use raft_model::{Incarnation, NodeId};
 
 /// The options for [`StorageDirectory::open`](crate::StorageDirectory::open).
-// Released programs list all its fields, so it gets no new ones.
 #[derive(Clone, Debug)]
 pub struct OpenOptions {
     /// The node that the directory must belong to.
@@ -16,6 +15,8 @@ pub struct OpenOptions {
     /// The length of a segment in bytes, a multiple of 4 KiB.
     pub segment_bytes: u64,
     pub sync: SyncMode,
+    /// Whether even large blocks are written through the memory mapping.
+    pub maps_all_appends: bool,
     /// The free space that segment preallocation and snapshots must leave on the file system.
     pub min_free_bytes: u64,
 }

@@ -195,6 +195,7 @@ impl<D: Disk> LockedDirectory<D> {
             segment_bytes: 2 * FIRST_BLOCK_OFFSET,
             min_free_bytes: 0,
             sync: SyncMode::Always,
+            maps_all_appends: false,
             seed: plan.seed,
         };
         let shared = SharedStorage::new(parts, log.map);

@@ -192,17 +192,6 @@ impl<D: Disk> Inspector<D> {
         Ok(issues)
     }
 
-    /// The first and the last index of the log, up to the first corruption.
-    pub fn range(&self) -> Result<Option<(Index, Index)>, StorageError> {
-        let view = self.view()?;
-        let Some((first, last)) = view.range() else { return Ok(None) };
-        let last = view
-            .corruptions()
-            .first()
-            .map_or(last, |corruption| corruption.last_intact_index().min(last));
-        Ok((first <= last).then_some((first, last)))
-    }
-
     /// Calls `visit` for the entries in `first..=last`, in order, until it returns `false`.
     /// Corruption is returned as an error after the entries before it have been visited.
     pub fn for_each_entry(

@@ -1,7 +1,6 @@
 //! The log segment that is currently being appended to. It is created from a spare and filled with
 //! *blocks*, each of which holds the entries of one write.
 
-use std::sync::atomic::Ordering;
 use std::{iter, mem};
 
 use raft_model::{Batch, LogId, TermRun};
@@ -179,9 +178,8 @@ impl<D: Disk> OpenSegment<D> {
         assert!(self.has_space_for(entry_bytes as u64), "the block must fit in the segment");
         let encoded_header = header.encode(self.header.salt);
         let parts = iter::once(&encoded_header[..]).chain(batches.iter().map(Batch::as_bytes));
-        let must_map = shared.maps_all_appends.load(Ordering::Relaxed);
         self.region
-            .store_all(header.offset as usize, parts, must_map)
+            .store_all(header.offset as usize, parts, shared.maps_all_appends)
             .map_err(|source| self.disk_error(shared, "write", source))?;
         self.end = header.end();
         self.block_count += 1;

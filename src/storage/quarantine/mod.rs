@@ -186,8 +186,16 @@ impl<D: Disk> PendingQuarantine<D> {
         let PendingQuarantine { disk, layout, lock, seed, hard_state: loaded } = self;
         let mut hard_state_file = HardStateFile::open(&disk, &layout, &loaded)?;
         let (segment_bytes, sync) = (2 * FIRST_BLOCK_OFFSET, SyncMode::Always);
-        let parts =
-            SharedStorageParts { disk, layout, lock, segment_bytes, min_free_bytes: 0, sync, seed };
+        let parts = SharedStorageParts {
+            disk,
+            layout,
+            lock,
+            segment_bytes,
+            min_free_bytes: 0,
+            sync,
+            maps_all_appends: false,
+            seed,
+        };
         let shared = SharedStorage::new(parts, LogMap::new(LogId::ORIGIN));
         let HardStateRecord { identity, boot, mut floor, .. } = loaded.record;
         if let Some(batch) = bootstrap.as_ref().map(BootstrapEntry::batch) {

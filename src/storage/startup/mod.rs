@@ -91,6 +91,7 @@ pub(super) fn open<D: Disk>(
             .max(2 * FIRST_BLOCK_OFFSET),
         min_free_bytes: options.min_free_bytes,
         sync: options.sync,
+        maps_all_appends: options.maps_all_appends,
         seed: options.seed,
     };
     finish_recovery(

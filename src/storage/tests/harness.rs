@@ -17,6 +17,7 @@ pub(super) fn options() -> OpenOptions {
         seed: 77,
         segment_bytes: 16_384,
         sync: SyncMode::Always,
+        maps_all_appends: false,
         min_free_bytes: 0,
     }
 }

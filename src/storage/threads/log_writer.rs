@@ -22,7 +22,7 @@ use crate::{
 /// Writes the log and the hard state on the calling thread. It spawns no threads.
 #[derive(Debug)]
 pub struct LogWriter<D: Disk> {
-    pub(crate) shared: Arc<SharedStorage<D>>,
+    shared: Arc<SharedStorage<D>>,
     hard_state: HardStateFile<D>,
     segment: OpenSegment<D>,
     /// What to record with the clean shutdown, which saves two syncs.

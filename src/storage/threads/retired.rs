@@ -6,7 +6,6 @@
 use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering;
 use std::sync::{Mutex, MutexGuard};
 
 use super::shared::SharedStorage;
@@ -114,8 +113,7 @@ impl<D: Disk> SharedStorage<D> {
         if !file.is_reusable()? {
             return Ok(None);
         }
-        let must_map = self.maps_all_appends.load(Ordering::Relaxed);
-        let region = file.map_for_reuse(capacity as usize, must_map)?;
+        let region = file.map_for_reuse(capacity as usize, self.maps_all_appends)?;
         self.disk.rename(old_path, path)?;
         Ok(Some(region))
     }

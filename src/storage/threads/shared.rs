@@ -2,7 +2,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
 use raft_model::{ClusterId, Epoch};
@@ -27,7 +27,7 @@ pub(crate) struct SharedStorage<D: Disk> {
     max_segment_bytes: AtomicU64,
     pub(crate) min_free_bytes: u64,
     pub(crate) sync: SyncMode,
-    pub(crate) maps_all_appends: AtomicBool,
+    pub(crate) maps_all_appends: bool,
     /// The random seed for the salts of new segments.
     pub(crate) seed: u64,
     /// The in-memory index of the log's segments and entries.
@@ -48,6 +48,7 @@ pub(crate) struct SharedStorageParts<D: Disk> {
     pub(crate) segment_bytes: u64,
     pub(crate) min_free_bytes: u64,
     pub(crate) sync: SyncMode,
+    pub(crate) maps_all_appends: bool,
     pub(crate) seed: u64,
 }
 
@@ -60,7 +61,7 @@ impl<D: Disk> SharedStorage<D> {
             max_segment_bytes: AtomicU64::new(parts.segment_bytes),
             min_free_bytes: parts.min_free_bytes,
             sync: parts.sync,
-            maps_all_appends: AtomicBool::new(false),
+            maps_all_appends: parts.maps_all_appends,
             seed: parts.seed,
             log_map: Mutex::new(map),
             spares: SparePool::new(),

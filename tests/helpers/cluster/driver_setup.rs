@@ -51,6 +51,7 @@ pub fn open_options(node_id: u16, segment_bytes: u64) -> OpenOptions {
         seed: u64::from(node_id),
         segment_bytes,
         sync: SyncMode::Always,
+        maps_all_appends: false,
         min_free_bytes: 0,
     }
 }

@@ -30,6 +30,7 @@ pub(crate) fn open_options() -> OpenOptions {
         seed: 77,
         segment_bytes: 8192,
         sync: SyncMode::Always,
+        maps_all_appends: false,
         min_free_bytes: 0,
     }
 }

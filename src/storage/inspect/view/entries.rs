@@ -17,7 +17,6 @@ use crate::{AccessMode, Disk, StorageError};
 
 /// An item produced by reading a log view.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub enum LogItem<'a> {
     Entry(LocatedEntry<'a>),
     /// These entries can't be read. See [`LogView::corruptions`] for the cause.
@@ -34,7 +33,6 @@ pub enum LogItem<'a> {
 
 /// A borrowed entry and its location on disk.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct LocatedEntry<'a> {
     pub entry: EntryRef<'a>,
     pub segment: &'a str,

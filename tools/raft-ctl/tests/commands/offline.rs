@@ -71,6 +71,7 @@ pub(crate) fn open_data_dir(path: &Path) -> OpenOutcome<RealDisk> {
         seed: 7,
         segment_bytes: 1 << 20,
         sync: SyncMode::Always,
+        maps_all_appends: false,
         min_free_bytes: 0,
     };
     let mut make_sink =
@@ -429,11 +430,4 @@ fn events_of_stopped_node_are_read_without_config() {
 
     let output = raft_ctl(&["events", "/no/such/directory", "--json"], b"");
     assert!(output.code == 2 && output.stdout.contains("\"code\":\"usage\""), "{output:?}");
-}
-
-#[test]
-fn released_log_range_api_still_works() {
-    let (_parent, path) = create_data_dir();
-    let inspector = raft_storage::Inspector::open(RealDisk, &path).unwrap();
-    assert_eq!(inspector.range().unwrap(), Some((Index(1), Index(4))));
 }

@@ -54,7 +54,6 @@ fn print_messages(
     let to_cli_error = |error| match error {
         CaptureError::Io(error) => CliError::file_io(path, "read", &error),
         CaptureError::Wire(error) => invalid_capture_error(path, &error),
-        other => CliError::file_io(path, "read", &io::Error::other(other)),
     };
     // A pipe may deliver messages as they are captured, so each line is flushed.
     let is_stream = !path.is_file();

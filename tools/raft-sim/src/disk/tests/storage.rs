@@ -22,6 +22,7 @@ fn open_options(seed: u64) -> OpenOptions {
         seed,
         segment_bytes: 16_384,
         sync: SyncMode::Always,
+        maps_all_appends: false,
         min_free_bytes: 0,
     }
 }

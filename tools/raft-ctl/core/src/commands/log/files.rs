@@ -144,7 +144,6 @@ impl LogFiles {
                     LogItem::Compacted { first, last } => {
                         visit(SourceItem::Compacted { first, last })
                     }
-                    _ => Ok(()),
                 };
                 if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             })

@@ -67,6 +67,7 @@ pub(super) fn build_plan(
         seed: rand::random(),
         segment_bytes: 0,
         sync: SyncMode::Always,
+        maps_all_appends: false,
         min_free_bytes: 0,
     };
     let new_sink = || Box::new(DiscardSink) as Box<dyn SnapshotSink>;
