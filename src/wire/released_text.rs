@@ -1,8 +1,8 @@
 //! The only place that recognizes a cause in a message of a node.
 //!
-//! Released protocol versions, recorded events and library types carry some causes only as text.
-//! This module writes and parses those texts, which therefore can't change. A new cause needs a
-//! type or a code instead.
+//! Rejections on the wire, recorded events and some errors of the library carry their cause only
+//! as text. This module writes and parses those texts. Other programs and releases read them, so
+//! they can't change. A new cause needs a type or a code instead.
 //!
 //! The exception is the error replies of Redis commands, which are text by protocol.
 //! `src/commands/redis/error_code.rs` classifies those.
@@ -235,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn released_disconnect_reasons_are_parsed() {
+    fn disconnect_reasons_are_parsed() {
         use DisconnectCause::{Certificate, Closed, Goodbye, PortClosed, Reset};
         for (reason, cause) in [
             ("the other side says: the node has stopped", Some(Goodbye(GoodbyeReason::Stopped))),
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn released_members_are_parsed() {
+    fn members_are_parsed() {
         let text = "1 voter a:7001, 2 vacant learner b:7001, 3 witness c:7001";
         let expected = [(1, Some(MemberRole::Voter)), (2, Some(MemberRole::Learner)), (3, None)];
         assert_eq!(parse_members(text).collect::<Vec<_>>(), expected);
