@@ -40,6 +40,8 @@
 #[cfg(feature = "tls")]
 #[doc(inline)]
 pub use raft_client::ClientAuthFiles;
+#[doc(no_inline)]
+pub use raft_client::ConnectionError;
 #[cfg(feature = "tokio")]
 #[doc(inline)]
 pub use raft_client::{
@@ -51,10 +53,11 @@ pub use raft_client::{
     ClientSetup, CommandResult, Endpoint, EndpointError, EventDetails, IncrementResult,
     InspectedKey, InspectedPages, InspectedRange, InspectedSession, InspectionResult,
     IntoClientSetup, KeyDetails, KeyEvent, KeyEventKind, KeyExpiry, Lock, LockWaiter,
-    NamedSessions, Options, Page, Pages, Pipeline, PipelineResponse, ReadResponse, Record,
-    RejectedError, RejectionReason, ScanInterruptedError, SequenceOutcome, StepResult, SwapResult,
-    Ticket, TransactionResult, UnknownOutcomeError, UnknownOutcomeReason, Value, Watch, WatchBatch,
-    WatchError, WriteResponse, WriteResult, holder, query_each_node, rules, survey, survey_with,
+    NamedSessions, NodeInfo, Options, Page, Pages, Pipeline, PipelineResponse, ReadResponse,
+    Record, RejectedError, RejectionReason, ScanInterruptedError, SequenceOutcome, StepResult,
+    SwapResult, Ticket, TransactionResult, UnknownOutcomeError, UnknownOutcomeReason, Value, Watch,
+    WatchBatch, WatchError, WriteResponse, WriteResult, holder, query_each_node, rules, survey,
+    survey_with,
 };
 #[cfg(feature = "history")]
 #[doc(inline)]

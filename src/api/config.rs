@@ -7,6 +7,8 @@
 //!
 //! The format is that of Python's `configparser`; docs/guide/reference/raft-ini.md lists all keys.
 
+#[doc(no_inline)]
+pub use raft_ops::config::GateConfig;
 #[doc(inline)]
 pub use raft_ops::config::{
     Address, CertificateNames, ClientConfig, ClusterConfig, Config, Diagnostic, Diagnostics,

@@ -1,5 +1,6 @@
 //! The stable API. Each module lists its re-exports explicitly, so a new public item in an inner
-//! crate never becomes stable by accident.
+//! crate never becomes stable by accident. A re-export with `no_inline` only lets a program name a
+//! type from a stable signature; its fields and methods aren't stable.
 
 #[cfg(feature = "node")]
 pub mod cli;

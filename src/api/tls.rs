@@ -11,3 +11,5 @@ pub use raft_net::tls::{
     Certificate, CertificateName, CertificateSubject, Credentials, FileTimestamps, LoadError,
     NameError, TlsError, TlsFiles, Validity, cluster_label,
 };
+#[doc(no_inline)]
+pub use raft_net::tls::{ExpectedPeer, TlsSession};

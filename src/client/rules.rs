@@ -20,3 +20,11 @@ pub use super::request::call::{Call, CallAction, CallEvent};
 pub use super::request::watch_call::{WatchAction, WatchCall};
 pub use super::routing::leader_finder::LeaderFinder;
 pub use super::session::{Sequencer, Session};
+
+// The documentation of 0.13 shows these names, so programs may use them.
+#[doc(hidden)]
+pub use self::{
+    CallAction as Next, CallEvent as Event, ClientRequest as Ask, ConnectError as Unopened,
+    ConnectionLostError as Lost, HandshakeOptions as Greeting, LeaderFinder as Finder,
+    Sequencer as Numbering, WatchAction as WatchNext, WatchCall as Watching,
+};

@@ -68,6 +68,31 @@ fn every_suite_and_benchmark_is_listed_in_a_manifest() {
     }
 }
 
+/// The doctests of most inner crates define a stand-in for `raft_node`, which has all of the crate's
+/// items. So they compile even if a reader's copy doesn't.
+#[test]
+fn doctests_import_only_what_the_stable_api_lists() {
+    let words = |text: &str| -> Vec<String> {
+        let words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
+        words.filter(|word| !word.is_empty()).map(str::to_owned).collect()
+    };
+    let mut violations = Vec::new();
+    for (file, text) in rust_files(&["src"]) {
+        if !text.contains("# mod raft_node") {
+            continue;
+        }
+        for import in text.split("/ use raft_node::").skip(1) {
+            let path = words(import.split(';').next().unwrap());
+            let module = read_file(&format!("src/api/{}.rs", path[0]));
+            let listed = words(module.split_once("pub use ").unwrap().1);
+            let missing = path[1..].iter().filter(|name| *name != "self" && !listed.contains(name));
+            violations
+                .extend(missing.map(|name| format!("{file}: src/api/{}.rs lacks {name}", path[0])));
+        }
+    }
+    assert_no_violations(&violations);
+}
+
 #[test]
 fn tests_declare_their_prerequisites_and_never_skip_themselves() {
     let mut violations = Vec::new();
