@@ -40,8 +40,8 @@
 #[cfg(feature = "tls")]
 #[doc(inline)]
 pub use raft_client::ClientAuthFiles;
-#[doc(hidden)]
-pub use raft_client::compat::client::*;
+#[doc(no_inline)]
+pub use raft_client::ConnectionError;
 #[cfg(feature = "tokio")]
 #[doc(inline)]
 pub use raft_client::{
@@ -59,16 +59,6 @@ pub use raft_client::{
     WatchBatch, WatchError, WriteResponse, WriteResult, holder, query_each_node, rules, survey,
     survey_with,
 };
-#[doc(hidden)]
-pub use raft_client::{
-    Call, CallAction, CallEvent, Channel, ChannelEvent, ClientRequest, ConnectError, Connection,
-    ConnectionError, ConnectionLostError, DialRequest, Dispatcher, HandshakeOptions, LeaderFinder,
-    LeaderInfo, LeaderProbe, ReplyReader, Sequencer, Session, WatchAction, WatchCall, dial,
-    resolve,
-};
 #[cfg(feature = "history")]
 #[doc(inline)]
 pub use raft_client::{KeyChange, KeyHistory, ValueAt};
-#[cfg(feature = "tokio")]
-#[doc(hidden)]
-pub use raft_client::{RemainingParts, SequenceGuard};

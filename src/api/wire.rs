@@ -3,19 +3,8 @@
 //!
 //! Frames and the messages between members are in the crate `raft-wire`.
 
-#[doc(hidden)]
-pub use raft_wire::compat::*;
-#[doc(hidden)]
-pub use raft_wire::{
-    AUTH_TOKEN, Authentication, BootstrapReply, CaptureError, CaptureReader, DecodedFrame,
-    DescribeFn, EventsReplyBuilder, FRAME_HEADER_BYTES, FillResult, Frame, FrameBuilder,
-    FrameReader, GateAnnouncement, GateEndpoint, GateInfo, GateRoster, HELLO_MAGIC,
-    HELLO_REPLY_MAGIC, MAX_HELLO_BYTES, MAX_REDIS_BATCH_BYTES, MessageSummary, PolledStream,
-    ReadPartBuilder, SplitAppend, SummaryValue, encode_append_header, encode_bootstrap,
-    encode_checkpoint_report, encode_goodbye, encode_leader_hint, encode_message, encode_read,
-    encode_read_reply, encode_rejection, encode_write, encode_write_reply, split_append,
-    start_events_reply, start_read_part, start_read_reply, start_write_reply,
-};
+#[doc(no_inline)]
+pub use raft_wire::{AUTH_TOKEN, Authentication};
 #[doc(inline)]
 pub use raft_wire::{
     AdminRequest, ArchiveState, ArchiverStatus, ConnectionKind, Consistency, EventPage,
