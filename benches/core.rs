@@ -1,6 +1,6 @@
 //! Measures the Raft core alone: three nodes in one thread, without network, disk or state machine.
 //!
-//! Each client has one entry in flight. In each round, every client's entry is proposed,
+//! Each client has one entry in flight. In each round, all these entries are appended as one run,
 //! replicated, reported as durable, committed and reported as applied.
 
 use std::collections::VecDeque;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use driver_setup::{member, voter};
 use mimalloc::MiMalloc;
-use raft_consensus::{Config, InitialState, Input, Output, Raft, RequestToken};
+use raft_consensus::{Config, InitialState, Input, Output, Raft};
 use raft_model::{
     AppendEntries, Batch, BatchBuilder, Boot, Configuration, ENTRY_HEADER_BYTES, EntryKind,
     HardState, Index, IndexRange, LogId, LogTime, Message, MessageBody, Term, TermRun, Time,
@@ -97,18 +97,19 @@ impl Cluster {
         cluster
     }
 
-    /// Proposes, commits and applies `entry_count` entries.
+    /// Appends, commits and applies `entry_count` entries.
     fn run_round(&mut self, entry_count: u64) {
         self.now = self.now + ROUND_DURATION;
-        for node in &mut self.nodes {
-            node.raft.handle(self.now, Input::Tick);
-        }
         let last_index = self.leader_applied + entry_count;
         let bytes = ENTRY_HEADER_BYTES as u64;
-        for token in 0..entry_count {
-            let input =
-                Input::Propose { token: RequestToken(token), kind: EntryKind::COMMAND, bytes };
-            self.nodes[0].raft.handle(self.now, input);
+        let Node { raft, builder, .. } = &mut self.nodes[0];
+        let mut permit = raft.start_run(self.now).expect("node 1 is the leader");
+        for _ in 0..entry_count {
+            let header = raft.append(&mut permit, EntryKind::COMMAND, bytes);
+            builder.push(header.expect("the log has room"), &[]);
+        }
+        for node in &mut self.nodes {
+            node.raft.handle(self.now, Input::Tick);
         }
         self.run_until_idle();
         assert_eq!(self.leader_applied, last_index, "not all entries were applied");

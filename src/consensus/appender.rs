@@ -53,6 +53,10 @@ impl Raft {
         kind: EntryKind,
         bytes: u64,
     ) -> Result<EntryHeader, RaftError> {
+        debug_assert!(
+            !matches!(kind, EntryKind::NOOP | EntryKind::BOOTSTRAP | EntryKind::CONFIGURATION),
+            "the caller can't append an entry of kind {kind:?}"
+        );
         // A leader that steps down emits an event.
         assert!(self.needs_flush && self.outputs.is_empty(), "the permit has ended");
         if !permit.has_room_for(bytes) {

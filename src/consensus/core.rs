@@ -222,7 +222,6 @@ impl Raft {
             Input::SnapshotWindow { peer, bytes } => self.set_snapshot_window(peer, bytes),
             Input::Disconnected(peer) => self.on_disconnected(peer),
             Input::PortClosed(node) => self.on_port_closed(node),
-            Input::Propose { token, kind, bytes } => self.propose(token, kind, bytes),
             Input::Read { token, allow_lease } => self.on_read(token, allow_lease),
             Input::TransferDeadline { token, deadline } => {
                 self.set_transfer_deadline(token, deadline)
@@ -353,19 +352,6 @@ impl Raft {
         }
     }
 
-    /// Appends a client's entry, or rejects it.
-    fn propose(&mut self, token: RequestToken, kind: EntryKind, bytes: u64) {
-        let is_internal =
-            matches!(kind, EntryKind::NOOP | EntryKind::BOOTSTRAP | EntryKind::CONFIGURATION);
-        assert!(!is_internal, "entries of kind {kind:?} can't be proposed");
-        match self.proposal_error(bytes) {
-            Some(reason) => self.outputs.push_back(Output::Rejected { token, reason }),
-            None => {
-                self.append_as_leader(Some(token), kind, bytes, None);
-            }
-        }
-    }
-
     /// The error with which a proposal of this size would currently be rejected, if any.
     #[inline]
     #[must_use]
@@ -391,7 +377,8 @@ impl Raft {
         self.log.bytes_above(self.durability.durable_index().min(self.commit_index))
     }
 
-    /// Appends a new entry to the leader's log and notifies the caller.
+    /// Appends an entry that the core creates itself, a no-op or a configuration, and notifies the
+    /// caller.
     pub(super) fn append_as_leader(
         &mut self,
         token: Option<RequestToken>,

@@ -6,9 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_model::events::RoleChangeReason;
 use raft_model::{
-    Batch, Boot, Configuration, ConfigurationEntry, EntryHeader, EntryKind, HardState, Index,
-    IndexRange, LogId, LogTime, Member, MemberInfo, Message, NodeId, SnapshotId, Term, Time,
-    WriteSeq,
+    Batch, Boot, Configuration, ConfigurationEntry, EntryHeader, HardState, Index, IndexRange,
+    LogId, LogTime, Member, MemberInfo, Message, NodeId, SnapshotId, Term, Time, WriteSeq,
 };
 
 use super::event::Event;
@@ -98,16 +97,6 @@ pub enum Input {
     Disconnected(Member),
     /// A connection attempt to the given node's last working address was refused.
     PortClosed(NodeId),
-    /// Proposes an entry in order with the other inputs, as test scripts do. A node uses
-    /// [`Raft::start_run`](crate::Raft::start_run), which needs no token and no output.
-    Propose {
-        /// Returned in [`Output::Proposed`] or [`Output::Rejected`].
-        token: RequestToken,
-        /// The kind of the entry: a command, settings, a checkpoint or a feature level.
-        kind: EntryKind,
-        /// The length of the entry once it is encoded.
-        bytes: u64,
-    },
     /// Updates the time after all inputs of an event loop iteration were handled, without firing
     /// timers. Lease grants and leases are measured from this time, since a process may be paused
     /// between any two steps.
@@ -244,10 +233,10 @@ pub enum Input {
 /// An action that the caller must execute. Outputs must be executed in order.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Output {
-    /// An entry with this header was appended to the log: encode it and keep it in memory. It
-    /// belongs to the proposal `token`. An entry without a token comes from the core itself, and is
-    /// an empty no-op or a configuration.
+    /// The core has appended an entry of its own, an empty no-op or a configuration: encode it and
+    /// keep it in memory. All other entries come from [`Raft::append`](crate::Raft::append).
     Proposed {
+        /// The request for the membership change that this entry begins, if any.
         token: Option<RequestToken>,
         /// Kind, id and log time of the entry.
         header: EntryHeader,

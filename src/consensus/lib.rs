@@ -1,9 +1,10 @@
 //! The Raft consensus algorithm, as a state machine without I/O, clock or threads.
 //!
 //! The caller passes [`Input`]s to [`Raft::handle`], executes the [`Output`]s of [`Raft::poll`] in
-//! order, and sends [`Input::Tick`] by [`Raft::deadline`]. This state machine, the *core*, tracks
-//! only the ids and sizes of entries; the caller stores their bytes. docs/internals/consensus.md explains the
-//! design, and how it differs from the paper.
+//! order, and sends [`Input::Tick`] by [`Raft::deadline`]. On a leader, it adds entries with
+//! [`Raft::start_run`] and [`Raft::append`]. This state machine, the *core*, tracks only the ids and
+//! sizes of entries; the caller stores their bytes. docs/internals/consensus.md explains the design,
+//! and how it differs from the paper.
 //!
 //! Comments cite the *paper*, "In Search of an Understandable Consensus Algorithm (Extended
 //! Version)", and Ongaro's *dissertation*, "Consensus: Bridging Theory and Practice".
@@ -60,17 +61,17 @@
 //! | Start an election on timeout | `on_election_timeout`, `become_candidate` | election.rs |
 //! | Become leader with a majority of votes | `tally_votes`, `become_leader` | election.rs |
 //! | Send heartbeats | `maybe_broadcast_heartbeat` | replication.rs |
-//! | Append a client's command | `propose` | core.rs |
+//! | Append a client's command | `start_run`, `append` | appender.rs |
 //! | Send entries from `nextIndex` on | `broadcast_append_entries` | append_sender.rs |
 //! | Update `nextIndex` and `matchIndex` | `on_append_entries_reply` | replication.rs |
 //! | Advance `commitIndex` | `advance_commit_index` | replication.rs |
 //!
-//! # Example: propose, persist and commit
+//! # Example: append, persist and commit
 //!
 //! ```
 //! use std::time::Duration;
 //!
-//! use raft_consensus::{Config, InitialState, Input, Output, Raft, RequestToken};
+//! use raft_consensus::{Config, InitialState, Input, Output, Raft};
 //! use raft_model::*;
 //!
 //! let members = [1, 2, 3].map(|number| Member {
@@ -116,24 +117,24 @@
 //! let positions = |range: IndexRange| range.first.0 as usize - 1..range.last.0 as usize;
 //! let command = b"hello";
 //! let bytes = BatchBuilder::entry_bytes(command) as u64;
-//! let mut proposal = Some(Input::Propose { token: RequestToken(1), kind: EntryKind::COMMAND, bytes });
+//! let mut is_appended = false;
 //!
 //! // Simulate two seconds, with a network and disks that take no time.
 //! for _ in 0..200 {
 //!     now = now + Duration::from_millis(10);
 //!     let mut network = Vec::new();
 //!     for (from, Node { core, log, applied_commands }) in members.into_iter().zip(&mut nodes) {
-//!         core.handle(now, Input::Tick);
-//!         // The first leader that is ready for clients proposes the command.
-//!         if let Some(input) = proposal.take_if(|_| core.proposal_error(bytes).is_none()) {
-//!             core.handle(now, input);
+//!         // The first leader that is ready for clients appends the command.
+//!         if !is_appended && let Ok(mut permit) = core.start_run(now) {
+//!             let header = core.append(&mut permit, EntryKind::COMMAND, bytes).unwrap();
+//!             log.push((header, command.to_vec()));
+//!             is_appended = true;
 //!         }
+//!         core.handle(now, Input::Tick);
 //!         while let Some(output) = core.poll() {
 //!             match output {
-//!                 // An entry without a token is the no-op with which a leader begins its term.
-//!                 Output::Proposed { token, header, .. } => {
-//!                     log.push((header, token.map_or(Vec::new(), |_| command.to_vec())));
-//!                 }
+//!                 // This is the no-op with which a leader begins its term.
+//!                 Output::Proposed { header, .. } => log.push((header, Vec::new())),
 //!                 Output::ExtendLog { last_kept, batch } => {
 //!                     log.truncate(last_kept.0 as usize);
 //!                     log.extend(batch.iter().map(|entry| (entry.header(), entry.payload().to_vec())));

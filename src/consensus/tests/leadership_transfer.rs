@@ -33,14 +33,11 @@ impl TestNode {
 
     #[track_caller]
     fn write(&mut self, count: u64) {
-        assert_eq!(self.raft.proposal_error(50), None);
+        let mut permit = self.raft.start_run(self.now).unwrap();
         for _ in 0..count {
-            self.handle(Input::Propose {
-                token: RequestToken(0),
-                kind: EntryKind::COMMAND,
-                bytes: 50,
-            });
+            self.raft.append(&mut permit, EntryKind::COMMAND, 50).unwrap();
         }
+        self.drain_outputs();
     }
 
     fn acknowledge(&mut self, from: u16, index: u64) {

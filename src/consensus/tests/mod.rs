@@ -75,6 +75,10 @@ impl TestNode {
 
     fn handle(&mut self, input: Input) {
         self.raft.handle(self.now, input);
+        self.drain_outputs();
+    }
+
+    fn drain_outputs(&mut self) {
         while let Some(output) = self.raft.poll() {
             match output {
                 Output::Write(write) if !self.is_disk_stalled => {

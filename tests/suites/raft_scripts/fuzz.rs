@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use raft_consensus::{Config, Input, RequestToken, RoleKind};
+use raft_consensus::{Config, Input, RaftError, RequestToken, RoleKind};
 use raft_model::events::RoleChangeReason;
 use raft_model::{
     Boot, Configuration, Incarnation, Index, LogId, Member, MemberInfo, MemberRole, Message,
@@ -316,12 +316,13 @@ impl FuzzCluster {
             self.checker.record_coverage("reads served by a lease", is_served && has_lease);
             return;
         }
-        for _ in 0..=self.rng.below(4) {
-            let token = self.new_token();
+        let commands = (0..=self.rng.below(4)).map(|_| {
             let length = self.rng.below(60) as usize;
-            let payload = format!("{:0length$}", token.0);
-            self.hosts[node].propose(token, payload.into_bytes());
-        }
+            format!("{:0length$}", self.new_token().0).into_bytes()
+        });
+        let commands = commands.collect();
+        let results = self.hosts[node].append_run(commands);
+        self.checker.record_coverage("busy", results.contains(&Err(RaftError::Busy)));
     }
 
     /// Requests a read on every node, and returns the tokens.
@@ -531,8 +532,7 @@ impl FuzzCluster {
                     }
                 }
                 if self.hosts[leader].last_index().0 < target_commit {
-                    let token = self.new_token();
-                    self.hosts[leader].propose(token, b"healed".to_vec());
+                    self.hosts[leader].append_run(vec![b"healed".to_vec()]);
                     self.drain_and_check_outputs(leader);
                 }
             }

@@ -206,7 +206,13 @@ fn random_step(rng: &mut TestRng, host: &mut ScriptHost, token: RequestToken) {
         }
         9..=10 => host.persist(1 + rng.below(3) as usize),
         11 => host.advance(Duration::from_millis(rng.below(60))),
-        12 => host.propose(token, vec![0; rng.below(60) as usize]),
+        12 => {
+            // Without this, the core must reject the run if it has queued outputs.
+            if !rng.one_in(4) {
+                host.prepare_to_append(|_, _| {});
+            }
+            host.append_run((0..=rng.below(3)).map(|_| vec![0; rng.below(60) as usize]).collect());
+        }
         13 => host.handle(Input::Read { token, allow_lease: rng.one_in(2) }),
         14 => {
             let peer = MessageGenerator { rng, host }.member();
@@ -317,7 +323,7 @@ fn arbitrary_snapshot_replies_neither_panic_nor_stop_transfers() {
     for seed in 0..100 {
         let mut rng = TestRng::new(seed);
         let mut host = leader_with_snapshot(seed);
-        for step in 0..300 {
+        for _ in 0..300 {
             let mut generator = MessageGenerator { rng: &mut rng, host: &host };
             let body = match generator.rng.below(8) {
                 0..=1 => MessageBody::AppendReply(generator.append_reply()),
@@ -325,8 +331,16 @@ fn arbitrary_snapshot_replies_neither_panic_nor_stop_transfers() {
             };
             let from = member(generator.rng.pick(&[2, 3]));
             host.handle(Input::Message(Message { from, to: member(1), term: Term(3), body }));
+            let mut count_output = |_: &ScriptHost, output: &Output| {
+                sent_chunks += usize::from(matches!(output, Output::SendChunk { .. }));
+                lost_snapshots +=
+                    usize::from(matches!(output, Output::Event(Event::SnapshotLost(_))));
+            };
             match rng.below(6) {
-                0 => host.propose(RequestToken(step), vec![0; 20]),
+                0 => {
+                    host.prepare_to_append(&mut count_output);
+                    host.append_run(vec![vec![0; 20]]);
+                }
                 1 => host.advance(Duration::from_millis(rng.below(30))),
                 2 => host.persist(usize::MAX),
                 3 if rng.one_in(20) => {
@@ -336,11 +350,7 @@ fn arbitrary_snapshot_replies_neither_panic_nor_stop_transfers() {
                 }
                 _ => host.read_chunk(rng.one_in(15)),
             }
-            host.drain_outputs(|_, output| {
-                sent_chunks += usize::from(matches!(output, Output::SendChunk { .. }));
-                lost_snapshots +=
-                    usize::from(matches!(output, Output::Event(Event::SnapshotLost(_))));
-            });
+            host.drain_outputs(count_output);
             host.outbox.clear();
         }
     }

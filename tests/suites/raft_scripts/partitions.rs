@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use raft_consensus::{Input, RequestToken, RoleKind};
+use raft_consensus::{Input, RoleKind};
 use raft_model::Member;
 use raft_sim_script::{ScriptHost, bootstrapped_disk, member, test_config, voters};
 
@@ -14,7 +14,6 @@ const STEP_DURATION: Duration = Duration::from_millis(10);
 struct TestCluster {
     hosts: Vec<ScriptHost>,
     cut_links: BTreeSet<(Member, Member)>,
-    next_token: u64,
 }
 
 impl TestCluster {
@@ -25,7 +24,7 @@ impl TestCluster {
         for (host, seed_offset) in hosts.iter_mut().zip(1..) {
             host.start(seed * 10 + seed_offset);
         }
-        TestCluster { hosts, cut_links: BTreeSet::new(), next_token: 0 }
+        TestCluster { hosts, cut_links: BTreeSet::new() }
     }
 
     /// Runs the cluster for `duration`, proposing an entry to each leader in every step.
@@ -34,8 +33,7 @@ impl TestCluster {
             let mut messages = Vec::new();
             for host in &mut self.hosts {
                 if host.raft().status().role == RoleKind::Leader {
-                    self.next_token += 1;
-                    host.propose(RequestToken(self.next_token), b"entry".to_vec());
+                    host.append_run(vec![b"entry".to_vec()]);
                 }
                 host.advance(STEP_DURATION);
                 host.persist(usize::MAX);

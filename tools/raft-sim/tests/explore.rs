@@ -63,6 +63,19 @@ fn violation_includes_shortest_reproducing_script() {
 }
 
 #[test]
+fn run_of_entries_is_one_step_and_counts_each_entry_towards_the_limit() {
+    // The leader is cut off, so only its own disk makes progress.
+    let setup = ["cluster 3 pre-vote=off", "quietly campaign 1", "quietly stabilize", "cut 1"];
+    let count_states = |max_entries| {
+        let scope = Scope { max_entries, ..Scope::with_setup(&setup.join("\n\n")) };
+        explore(&scope, &UNLIMITED).unwrap().reached_states
+    };
+    // With one entry: no entry, a pending one, and a durable one. With two, also: both durable,
+    // only the first durable, both pending in two writes, and both pending in one write.
+    assert_eq!([1, 2].map(count_states), [3, 7]);
+}
+
+#[test]
 fn scope_without_events_has_one_state() {
     let scope = Scope::with_setup("cluster 3");
     let expected =

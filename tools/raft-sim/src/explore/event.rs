@@ -45,8 +45,8 @@ pub(super) enum ModelEvent {
     },
     /// Entries that a member needs were read from disk.
     ReadLog,
-    /// A client proposes an entry.
-    Propose,
+    /// Clients propose this many entries, which the node appends as one run.
+    Propose(u8),
     /// A client requests the read with this id.
     Read(u8),
     /// A leadership transfer to the node with this id is requested.
@@ -109,7 +109,7 @@ impl ModelEvent {
             ModelEvent::Timeout => LimitKind::Election,
             ModelEvent::PortClosed => LimitKind::ClosedPort,
             ModelEvent::Restart { .. } => LimitKind::Crash,
-            ModelEvent::Propose => LimitKind::Entry,
+            ModelEvent::Propose(_) => LimitKind::Entry,
             ModelEvent::Read(_) => LimitKind::Read,
             ModelEvent::TransferLeadership(_) => LimitKind::Transfer,
             ModelEvent::ChangeMembership(_) => LimitKind::MembershipChange,
@@ -124,6 +124,14 @@ impl ModelEvent {
             | ModelEvent::StoreChunk
             | ModelEvent::LoadSnapshot => return None,
         })
+    }
+
+    /// Returns how much of its limit the event uses.
+    pub(super) const fn cost(self) -> u8 {
+        match self {
+            ModelEvent::Propose(count) => count,
+            _ => 1,
+        }
     }
 
     /// Removes the details that the node can't observe, since it knows nothing of other packets in
@@ -162,7 +170,9 @@ impl ModelEvent {
                 host.start_with_default_seed();
             }
             ModelEvent::ReadLog => host.read_log(),
-            ModelEvent::Propose => host.propose(token, b"x".to_vec()),
+            ModelEvent::Propose(count) => {
+                host.append_run(vec![b"x".to_vec(); count.into()]);
+            }
             ModelEvent::Read(read_id) => {
                 host.handle(Input::Read {
                     token: RequestToken(read_id.into()),

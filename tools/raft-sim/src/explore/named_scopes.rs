@@ -145,6 +145,11 @@ fn election_scopes(new_cluster: &Scope, with_leader: &Scope) -> Vec<NamedScope> 
             },
         },
         NamedScope {
+            name: "runs",
+            description: "two elections and two entries, appended singly or as one run",
+            scope: Scope { max_entries: 2, ..with_leader.clone() },
+        },
+        NamedScope {
             name: "logs",
             description: "two elections after a leader has written unreplicated entries",
             scope: Scope {

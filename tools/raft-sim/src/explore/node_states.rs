@@ -283,7 +283,7 @@ impl NodeStateCache {
         events.extend((!host.pending_reads.is_empty()).then_some(ModelEvent::ReadLog));
         events.extend((1..=self.scope.limit(LimitKind::Read)).map(ModelEvent::Read));
         if host.raft().leadership_term().is_some() {
-            events.push(ModelEvent::Propose);
+            events.extend((1..=self.scope.limit(LimitKind::Entry)).map(ModelEvent::Propose));
             let members = host.raft().configuration().1.members().iter();
             events.extend(
                 members.map(|member| ModelEvent::TransferLeadership(member.id.number() as u8)),

@@ -30,7 +30,7 @@ pub struct Scope {
     pub max_duplicates: u8,
     /// The maximum number of messages that overtake earlier ones from the same sender.
     pub max_reorderings: u8,
-    /// The maximum number of entries that clients propose.
+    /// The maximum number of entries that clients propose, singly or in runs.
     pub max_entries: u8,
     /// The maximum number of heartbeats, not counting each leader's first.
     pub max_heartbeats: u8,

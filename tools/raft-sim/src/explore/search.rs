@@ -169,10 +169,11 @@ impl<const N: usize> StateSearch<N> {
             // Reads must be requested in the order of their ids.
             let is_in_order =
                 !matches!(transition.event, ModelEvent::Read(read_id) if read_id != count + 1);
-            if count >= self.scope.limit(kind) || !is_in_order {
+            let cost = transition.event.cost();
+            if cost > self.scope.limit(kind) - count || !is_in_order {
                 return Ok(None);
             }
-            history.record_event(kind);
+            (0..cost).for_each(|_| history.record_event(kind));
         }
         let TransitionEffect { next, outbox_id, reads_id } =
             transition.outcome.clone().map_err(|message| message.to_string())?;

@@ -98,7 +98,9 @@ impl ScriptWriter {
                 format!("start {node_id}")
             }
             ModelEvent::ReadLog => format!("read-log {node_id}"),
-            ModelEvent::Propose => format!("propose {node_id} x"),
+            ModelEvent::Propose(count) => {
+                format!("propose {node_id}{}", " x".repeat((*count).into()))
+            }
             ModelEvent::Read(_) => format!("read {node_id}"),
             ModelEvent::TransferLeadership(to) => format!("transfer {node_id} {to}"),
             ModelEvent::ChangeMembership(voter_set) => {

@@ -340,18 +340,26 @@ impl ScriptRunner {
         }
     }
 
-    /// `propose 1 a b [bytes=100] [count=5]`: proposes these entries in one event loop iteration.
+    /// `propose 1 a b [bytes=100] [count=5]`: appends these entries as one run.
     fn propose(&mut self, args: &CommandArgs<'_>) {
         let id = args.node_id();
         let min_len: usize = args.number_or("bytes", 0);
+        let mut commands = Vec::new();
         for arg in &args.positional[1..] {
             for suffix in 0..args.number_or("count", 1) {
                 let name = if suffix == 0 { (*arg).to_owned() } else { format!("{arg}{suffix}") };
                 let mut payload = name.into_bytes();
                 payload.resize(payload.len().max(min_len), b'.');
-                let token = self.allocate_token();
-                self.host_mut(id).propose(token, payload);
+                commands.push(payload);
             }
+        }
+        for result in self.host_mut(id).append_run(commands) {
+            let token = self.allocate_token();
+            let line = match result {
+                Ok(header) => display::format_new_entry(Some(token), header),
+                Err(reason) => display::format_rejection(token, reason),
+            };
+            self.print(&format!("  {id}: {line}"));
         }
         self.drain_outputs(id);
     }

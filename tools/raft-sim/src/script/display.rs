@@ -6,10 +6,11 @@
 
 use std::fmt::Write;
 
-use raft_consensus::{Event, Output, RaftError, RoleKind, Status, WriteRequest};
+use raft_consensus::{Event, Output, RaftError, RequestToken, RoleKind, Status, WriteRequest};
 use raft_model::{
-    AppendEntriesReply, Batch, Configuration, EntryKind, Incarnation, IndexRange, InstallSnapshot,
-    InstallSnapshotReply, LogId, MemberRole, Message, MessageBody, ReadIndexId, SnapshotProgress,
+    AppendEntriesReply, Batch, Configuration, EntryHeader, EntryKind, Incarnation, IndexRange,
+    InstallSnapshot, InstallSnapshotReply, LogId, MemberRole, Message, MessageBody, ReadIndexId,
+    SnapshotProgress,
 };
 
 use super::host::{ScriptHost, StoredEntry};
@@ -104,21 +105,27 @@ fn format_range(range: IndexRange) -> String {
     format!("{}..{}", range.first, range.last)
 }
 
+pub(crate) fn format_new_entry(token: Option<RequestToken>, header: EntryHeader) -> String {
+    let kind = header.kind.name().expect("a known kind");
+    let token = token.map_or(String::new(), |token| format!(" #{}", token.0));
+    format!("proposed{token} {} {kind}", header.id)
+}
+
+pub(crate) fn format_rejection(token: RequestToken, reason: RaftError) -> String {
+    format!("refused #{}: {}", token.0, format_error(reason))
+}
+
 /// Formats an output without the node id. Returns `None` for a message, which is printed once it is
 /// in the network.
 pub(crate) fn format_output(host: &ScriptHost, output: &Output) -> Option<String> {
     Some(match output {
         Output::Proposed { token, header, configuration } => {
-            let kind = header.kind.name().expect("a known kind");
-            let token = token.map_or(String::new(), |token| format!(" #{}", token.0));
             let members = configuration
                 .as_ref()
                 .map(|proposed| format!(" {}", format_configuration(&proposed.configuration)));
-            format!("proposed{token} {} {kind}{}", header.id, members.unwrap_or_default())
+            format_new_entry(*token, *header) + &members.unwrap_or_default()
         }
-        Output::Rejected { token, reason } => {
-            format!("refused #{}: {}", token.0, format_error(*reason))
-        }
+        Output::Rejected { token, reason } => format_rejection(*token, *reason),
         Output::ExtendLog { last_kept, batch } => {
             format!("extend keep={last_kept} {}", format_batch(batch))
         }

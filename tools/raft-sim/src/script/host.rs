@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use raft_consensus::{Config, InitialState, Input, Output, Raft, RequestToken, WriteRequest};
+use raft_consensus::{Config, InitialState, Input, Output, Raft, RaftError, WriteRequest};
 use raft_model::{
     AppendEntries, Batch, BatchBuilder, Boot, Bootstrap, ClusterId, Configuration,
     ConfigurationEntry, ENTRY_HEADER_BYTES, EntryHeader, EntryKind, Epoch, HardState, Incarnation,
@@ -187,8 +187,6 @@ pub struct ScriptHost {
     pub entries: Vec<StoredEntry>,
     /// The id of the entry before the first one of the log.
     pub base: LogId,
-    /// The payloads of proposals that aren't in the log yet.
-    pub(crate) proposals: BTreeMap<RequestToken, Vec<u8>>,
     /// The core has released the entries up to this index from memory. They stay in `entries`, but
     /// assertions check that the core reads them from disk before it sends them.
     pub released_through: Index,
@@ -214,7 +212,6 @@ impl ScriptHost {
             state_machine: RecordingMachine::new(LogId::ORIGIN),
             entries: Vec::new(),
             base: LogId::ORIGIN,
-            proposals: BTreeMap::new(),
             released_through: Index::ZERO,
             last_read_ranges: BTreeMap::new(),
             active_configuration: Configuration::default(),
@@ -261,7 +258,6 @@ impl ScriptHost {
         self.pending_reads.clear();
         self.file_work = PendingFileWork::default();
         self.outbox.clear();
-        self.proposals.clear();
         self.last_read_ranges.clear();
     }
 
@@ -283,11 +279,34 @@ impl ScriptHost {
         self.raft.as_mut().expect("the node is running").handle(self.now, input);
     }
 
-    /// Proposes an entry with this payload on behalf of a client.
-    pub fn propose(&mut self, token: RequestToken, payload: Vec<u8>) {
-        let bytes = (ENTRY_HEADER_BYTES + payload.len()) as u64;
-        self.proposals.insert(token, payload);
-        self.handle(Input::Propose { token, kind: EntryKind::COMMAND, bytes });
+    /// Processes the outputs that a leader's new entries must not overtake, as the server does.
+    pub fn prepare_to_append(&mut self, mut inspect: impl FnMut(&ScriptHost, &Output)) {
+        while let Some(raft) = self.raft.as_mut().filter(|raft| raft.leadership_term().is_some())
+            && let Some(output) = raft.pop_queued_output()
+        {
+            inspect(self, &output);
+            self.process_output(output);
+        }
+    }
+
+    /// Appends these commands as one run, with the same calls as the server's `Appender`. Returns
+    /// the result for each. The core rejects them all if it has queued outputs.
+    pub fn append_run(&mut self, commands: Vec<Vec<u8>>) -> Vec<Result<EntryHeader, RaftError>> {
+        let mut permit = self.raft.as_mut().expect("the node is running").start_run(self.now);
+        let append = |payload: Vec<u8>| {
+            let permit = permit.as_mut().map_err(|error| *error)?;
+            let raft = self.raft.as_mut().expect("the node is running");
+            let bytes = BatchBuilder::entry_bytes(&payload) as u64;
+            let header = raft.append(permit, EntryKind::COMMAND, bytes)?;
+            self.push_entry(StoredEntry { header, payload });
+            Ok(header)
+        };
+        commands.into_iter().map(append).collect()
+    }
+
+    fn push_entry(&mut self, entry: StoredEntry) {
+        assert_eq!(entry.header.id.index, self.last_index().next(), "not the next entry");
+        self.entries.push(entry);
     }
 
     /// Advances the node's clock and ticks the core.
@@ -389,19 +408,9 @@ impl ScriptHost {
 
     fn process_output(&mut self, output: Output) {
         match output {
-            Output::Proposed { token, header, configuration } => {
-                let payload = match (token, configuration) {
-                    (_, Some(configuration)) => configuration.encode(),
-                    (Some(token), None) => {
-                        self.proposals.remove(&token).expect("the token belongs to a proposal")
-                    }
-                    (None, None) => Vec::new(),
-                };
-                assert_eq!(header.id.index, self.last_index().next(), "not the next entry");
-                self.entries.push(StoredEntry { header, payload });
-            }
-            Output::Rejected { token, .. } => {
-                self.proposals.remove(&token);
+            Output::Proposed { header, configuration, .. } => {
+                let payload = configuration.map_or_else(Vec::new, |entry| entry.encode());
+                self.push_entry(StoredEntry { header, payload });
             }
             Output::ExtendLog { last_kept, batch } => {
                 self.entries.truncate((last_kept.0 - self.base.index.0) as usize);

@@ -1,6 +1,6 @@
 //! Liveness checks: whether a cluster recovers once the faults have stopped.
 
-use raft_consensus::{Input, RequestToken};
+use raft_consensus::Input;
 use raft_model::{Index, Member, MemberInfo, Message};
 
 use super::host::ScriptHost;
@@ -38,7 +38,7 @@ pub fn try_recover(hosts: &mut [ScriptHost], network: &mut Vec<Message>) -> bool
         }
         let leader = running_hosts(hosts).find(|host| host.raft().status().has_committed_in_term);
         if let Some(leader) = leader.filter(|leader| leader.last_index() < target_index) {
-            leader.propose(RequestToken(0), b"new".to_vec());
+            leader.append_run(vec![b"new".to_vec()]);
             leader.drain_outputs(|_, _| {});
         }
     }

@@ -16,7 +16,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use foldhash::HashSet;
-use raft_consensus::{Input, Raft, RequestToken};
+use raft_consensus::{Input, Raft};
 use raft_model::Index;
 
 use self::cluster::{ModelCluster, ModelNode, NODE_INDEXES};
@@ -267,7 +267,7 @@ impl SearchState {
             Step::Heartbeat(node_index) => cluster
                 .run_iteration(node_index, |host| host.advance(host.config.heartbeat_interval)),
             Step::Propose(node_index) => cluster.run_iteration(node_index, |host| {
-                host.propose(RequestToken(0), vec![node_index as u8])
+                host.append_run(vec![vec![node_index as u8]]);
             }),
         }
     }
