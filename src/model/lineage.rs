@@ -97,7 +97,7 @@ impl Lineage {
 
     /// Whether all terms of this lineage are later than `committed`, an entry of another log, so
     /// that no comparison can show whether this log has that entry. All logs share their first
-    /// entry, and releases up to 0.9 have an empty lineage.
+    /// entry.
     pub fn begins_after(&self, committed: LogId) -> bool {
         committed.index > Index(1)
             && self.spans.first().is_some_and(|oldest| oldest.term > committed.term)

@@ -11,18 +11,18 @@ use raft_model::{
     SnapshotId, StartNumber, Term,
 };
 
-use super::{PeerInfo, PeerState, fields};
+use super::{PeerState, fields};
 
 const TAG_HISTORY: u16 = 9;
 const TAG_LINEAGE: u16 = 10;
 const TAG_KNOWN_PROGRESS: u16 = 11;
 const TAG_MEMBER_STATE: u16 = 12;
-const TAG_REGRESSED: u16 = 13;
+// Tag 13 is reserved.
 const TAG_ADDRESS_HASHES: u16 = 14;
 const TAG_PEER_STATE: u16 = 15;
 const TAG_ADMITTED_START: u16 = 16;
 
-/// The handshake fields of the rollback protocol. Nodes up to version 0.9 send none of them.
+/// The handshake fields of the rollback protocol.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct IdentityTags {
     /// The history id of the sender's cluster, which is derived from its first log entry.
@@ -35,13 +35,10 @@ pub struct IdentityTags {
     /// the recipient is rejected because it could break an earlier promise, such as a vote.
     /// `MemberState::Replaceable` may also be sent without a rejection.
     pub member_state: Option<MemberState>,
-    /// Whether the sender runs release 0.10, and has withdrawn because it has lost durable state.
-    pub is_regressed: bool,
     /// Sent by a node with an empty data directory: the hashes of the addresses in its raft.ini, if
     /// that file lists other nodes.
     pub address_hashes: Vec<u64>,
-    /// The sender's state; absent up to release 0.10. A node that sends this field also sends and
-    /// accepts peer state frames.
+    /// The sender's state. Every node that belongs to a cluster sends it to its peers.
     pub state: Option<PeerState>,
     /// The start number of the recipient's process that the sender admitted under the boot count in
     /// `known_progress`.
@@ -88,14 +85,6 @@ pub enum MemberState {
 }
 
 impl IdentityTags {
-    /// Returns the sender's state. For older releases, which don't send it, the state is derived
-    /// from `peer_info`.
-    pub fn peer_state(&self, peer_info: &PeerInfo) -> PeerState {
-        self.state
-            .clone()
-            .unwrap_or_else(|| PeerState::from_legacy_hello(peer_info, self.lineage.as_ref()))
-    }
-
     pub(super) fn encode(&self, out: &mut BytesMut) {
         if let Some(HistoryId { hash, created_at, restored }) = self.history {
             put_tagged_field(TAG_HISTORY, out, |value| {
@@ -120,9 +109,6 @@ impl IdentityTags {
         }
         if let Some(member_state) = self.member_state {
             put_tagged_field(TAG_MEMBER_STATE, out, |value| value.put_u8(member_state as u8));
-        }
-        if self.is_regressed {
-            put_tagged_field(TAG_REGRESSED, out, |_| ());
         }
         if !self.address_hashes.is_empty() {
             put_tagged_field(TAG_ADDRESS_HASHES, out, |value| {
@@ -154,7 +140,6 @@ impl IdentityTags {
                         .into_iter();
                 self.member_state = member_states.find(|member_state| *member_state as u8 == code);
             }
-            TAG_REGRESSED => self.is_regressed = true,
             TAG_ADDRESS_HASHES => {
                 while reader.remaining() > 0 {
                     self.address_hashes.push(reader.u64("address hash")?);

@@ -4,7 +4,7 @@
 use bytes::{BufMut, BytesMut};
 use raft_model::{ByteReader, Configuration, DecodeError, Lineage, LogId, Term};
 
-use super::{FrameBuilder, FrameKind, PeerInfo, fields};
+use super::{FrameBuilder, FrameKind, fields};
 
 /// An upper bound on the encoded size, which is dominated by the configuration.
 pub(super) const MAX_PEER_STATE_BYTES: usize = 34 << 10;
@@ -23,8 +23,6 @@ pub struct PeerState {
     pub is_serving: bool,
     /// Whether the member may have lost state, and hasn't caught up since.
     pub is_in_doubt: bool,
-    /// Whether this is a partial state, derived from the handshake of release 0.10 or earlier.
-    pub is_legacy: bool,
     /// The most recent terms in the log.
     pub lineage: Lineage,
     /// The latest configuration. Omitted in the handshake, where it wouldn't fit.
@@ -32,21 +30,8 @@ pub struct PeerState {
 }
 
 impl PeerState {
-    /// Derives a partial state from the hello of a node of release 0.10 or earlier.
-    pub(crate) fn from_legacy_hello(peer_info: &PeerInfo, lineage: Option<&Lineage>) -> PeerState {
-        let mut lineage = lineage.cloned().unwrap_or_default();
-        lineage.commit_term = Some(peer_info.term);
-        PeerState {
-            term: peer_info.term,
-            last: peer_info.last,
-            lineage,
-            is_legacy: true,
-            ..PeerState::default()
-        }
-    }
-
-    /// Appends this state to `out` as a frame. [`FrameKind`] is exhaustive and can't gain variants,
-    /// so the state is sent as a checkpoint report for index 0, which is never a checkpoint.
+    /// Appends this state to `out` as a frame: a checkpoint report for index 0, which is never a
+    /// checkpoint.
     pub fn encode_frame(&self, out: &mut BytesMut) {
         let frame = FrameBuilder::start(FrameKind::PointReport, out);
         // The report's index and hash.
@@ -93,7 +78,6 @@ impl PeerState {
             is_leader: reader.bool("is leader")?,
             is_serving: reader.bool("is serving")?,
             is_in_doubt: reader.bool("in doubt")?,
-            is_legacy: false,
             lineage,
             configuration: (reader.remaining() > 0)
                 .then(|| Configuration::decode(reader))

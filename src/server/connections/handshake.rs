@@ -18,12 +18,12 @@ use raft_model::{
     Term, Time,
 };
 use raft_wire::{
-    Authentication, ConnectionKind, Hello, HelloRejection, HelloReply, HelloResult, KnownProgress,
+    Authentication, ConnectionKind, Hello, HelloRejection, HelloReply, HelloResult,
     PROTOCOL_VERSIONS, PeerInfo, PeerState, Recipient, VersionRange,
 };
 
 pub(crate) use self::rollback_detection::MAX_HELLO_DELAY;
-use self::rollback_detection::{ProgressRecord, withhold_accusation};
+use self::rollback_detection::ProgressRecord;
 use crate::bootstrap::may_be_undecided;
 
 /// The information that a node sends about itself in every hello. It is fixed for the life of the
@@ -73,16 +73,13 @@ pub(crate) struct LocalState<'a> {
     /// Whether the peer knows that it may have lost state, which makes it safe to admit without
     /// that state.
     pub(crate) is_peer_in_doubt: bool,
-    /// Whether the peer checks its own directory against what this node knows of it, as releases
-    /// after 0.10 do.
-    pub(crate) does_peer_check_itself: bool,
 }
 
 impl LocalState<'_> {
     /// Adds the state that the peer has sent in its handshake, if any.
     pub(crate) fn with_peer(self, state: Option<&PeerState>) -> Self {
         let is_peer_in_doubt = state.is_some_and(|state| state.is_in_doubt);
-        LocalState { is_peer_in_doubt, does_peer_check_itself: state.is_some(), ..self }
+        LocalState { is_peer_in_doubt, ..self }
     }
 }
 
@@ -123,10 +120,6 @@ pub(crate) struct Handshaker {
     /// The acknowledged progress of each member, and of the other nodes in the newest leader's
     /// latest report.
     peer_progress: BTreeMap<Member, ProgressRecord>,
-    /// Processes that were rejected as `outdated`, because their hello was behind their known
-    /// progress but may only have been delayed. Holds the start number, and the progress and time
-    /// at the first rejection.
-    outdated_starts: BTreeMap<Member, (StartNumber, KnownProgress, Time)>,
     now: Time,
     accepted_hello_count: u64,
 }
@@ -137,7 +130,6 @@ impl Handshaker {
             local_node,
             starts: BTreeMap::new(),
             peer_progress: BTreeMap::new(),
-            outdated_starts: BTreeMap::new(),
             now: Time::ZERO,
             accepted_hello_count: 0,
         }
@@ -352,16 +344,14 @@ impl Handshaker {
         let relation = self.check_cluster(peer, local)?;
         self.check_membership(member, peer, local)?;
         if relation == PeerRelation::SameCluster && !local.is_peer_in_doubt {
-            self.check_durable_state(member, peer)
-                .map_err(|error| withhold_accusation(error, member, local))?;
+            self.check_durable_state(member, peer)?;
         }
         // Members ignore a rejection by a node without a cluster. If that node had met a clone
         // first, it would reject the original forever, and never join.
         if local.cluster.is_none() && peer.cluster.is_some() {
             self.starts.remove(&member);
         }
-        self.check_start(member, peer, local)
-            .map_err(|error| withhold_accusation(error, member, local))?;
+        self.check_start(member, peer, local)?;
         Ok(relation)
     }
 

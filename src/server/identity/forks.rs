@@ -53,8 +53,8 @@ impl RollbackProtection {
             would_follow && (self.leader != sender || !self.is_leader_checked);
         let is_vote_request =
             matches!(message.body, MessageBody::PreVote { .. } | MessageBody::Vote { .. });
-        // A leader's lineage may begin after a fork, and one running an earlier release reports it
-        // only in the handshake. So its entries are checked too, until the logs are known to match.
+        // A leader's lineage may begin after a fork. So its entries are checked too, until the logs
+        // are known to match.
         let may_replace_commit =
             would_follow && (is_unchecked_leader || !raft.has_committed_in_term());
         if !may_replace_commit && !is_vote_request && message.term <= term {
@@ -195,7 +195,7 @@ impl RollbackProtection {
     }
 
     pub(super) fn record_fork(&mut self, peer: Member, state: &PeerState, fork_index: Index) {
-        let is_serving = Some(state.is_serving).filter(|_| !state.is_legacy);
+        let is_serving = state.is_serving;
         self.forks.insert(
             peer,
             ForkedPeer { fork_index, is_serving, expires_at: self.now + RECONNECT_WINDOW },

@@ -58,25 +58,19 @@ impl RollbackProtection {
         if missing_voters.is_empty() {
             return format!("Keep all members running. {RECOVER_HINT}");
         }
-        format!(
-            "Start {}, with this release or a later one. {RECOVER_HINT}",
-            missing_voters.join(" and ")
-        )
+        format!("Start {}. {RECOVER_HINT}", missing_voters.join(" and "))
     }
 
     fn fork_reason(&self, raft: &Raft) -> Option<(HealthCode, String)> {
         let (peer, fork) = self.forks.iter().max_by_key(|(_, fork)| fork.is_serving)?;
         let advice = match (self.is_serving(raft), fork.is_serving) {
-            (_, None) => {
-                "That node runs an earlier release. Upgrade all nodes; the side without a majority then yields"
-            }
-            (true, Some(true)) => {
+            (true, true) => {
                 "Both sides serve, so neither yields. Stop the nodes of the side that you give \
                  up, and keep their directories"
             }
-            (false, Some(false)) => {
-                "Neither side has a leader. Start all voters, with this release or a later one. \
-                 If that is impossible, run `raft-ctl recover` with the directories of one side"
+            (false, false) => {
+                "Neither side has a leader. Start all voters. If that is impossible, run \
+                 `raft-ctl recover` with the directories of one side"
             }
             _ => {
                 "The side without a majority quarantines its log once it reaches the other \

@@ -83,8 +83,7 @@ struct ReportedState {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ForkedPeer {
     pub(super) fork_index: Index,
-    /// `None` if the peer runs an earlier release, which doesn't report this.
-    pub(super) is_serving: Option<bool>,
+    pub(super) is_serving: bool,
     pub(super) expires_at: Time,
 }
 
@@ -181,7 +180,6 @@ impl RollbackProtection {
             is_leader: raft.leadership_term().is_some(),
             is_serving: self.reports_serving(raft),
             is_in_doubt: self.provenance.doubt.is_some(),
-            is_legacy: false,
             lineage: self.lineage(raft),
             configuration: Some(raft.configuration().1.clone()),
         }
@@ -212,10 +210,7 @@ impl RollbackProtection {
             }
             return PeerVerdict::Fork(fork_index);
         }
-        // A hello from an earlier release may not reveal the fork.
-        if !state.is_legacy {
-            self.forks.remove(&from);
-        }
+        self.forks.remove(&from);
         // Compare against the current log, so that a delayed hello never implicates a node that has
         // lost nothing.
         let loss =

@@ -423,7 +423,7 @@ impl<I: Io> Server<I> {
             let result =
                 self.check_duplicate_process(id, member, reply.party.start).and_then(|()| {
                     self.on_member_response(member.id, Some(code));
-                    self.handle_rollback_evidence(id, (member, &reply.party), Some(code))
+                    self.handle_rollback_evidence(id, member, Some(code))
                 });
             is_safety_rejection &= result.is_ok();
         }
@@ -509,7 +509,7 @@ impl<I: Io> Server<I> {
         self.notify_driver(peer_connected_input(member, link));
         self.notify_driver(DriverInput::SnapshotWindow { peer: member, bytes: window });
         self.notify_driver(DriverInput::Priority { node: member.id, priority });
-        self.exchange_states(id, member, peer_info);
+        self.exchange_states(id);
         self.campaign_if_bootstrapper();
     }
 

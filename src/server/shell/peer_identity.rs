@@ -5,7 +5,7 @@
 //!
 //! - a node of another cluster with the same `ClusterId`, or a new node meant for another cluster;
 //! - a *clone*: a second process that runs on a copy of a member's data directory;
-//! - a member that reports that its data directory was rolled back (docs/internals/rollback-protocol.md).
+//! - a member whose log has forked from this node's (docs/internals/rollback-protocol.md).
 //!
 //! # Telling a clone from a restart
 //!
@@ -27,7 +27,7 @@ use crate::connections::connection::{ConnectionId, ConnectionStage};
 use crate::connections::handshake::{HandshakeError, reject};
 use crate::driver::DataLoss;
 use crate::identity::conflicts::IdConflictKind;
-use crate::identity::data_loss::{describe_data_loss, detect_lost_state};
+use crate::identity::data_loss::detect_lost_state;
 use crate::identity::foreign_nodes::{LocalClusterInfo, address_hash};
 use crate::io_trait::Io;
 
@@ -57,12 +57,7 @@ impl<I: Io> Server<I> {
             // The peer may report that this node has lost acknowledged entries. A clone's report
             // must not count, so clones are rejected first.
             self.check_duplicate_process(id, member, peer_info.start)?;
-            self.handle_rollback_evidence(id, (member, peer_info), None)?;
-            // Only release 0.10 sets this flag, after it has detected its own rollback.
-            if self.connections.identity_tags(id).is_some_and(|tags| tags.is_regressed) {
-                let text = describe_data_loss(member.id, "it lacks what it has acknowledged");
-                return Err(reject(HelloRejection::REGRESSED, text));
-            }
+            self.handle_rollback_evidence(id, member, None)?;
         }
         if peer_info.cluster.is_none() {
             self.join_policy.check_can_bootstrap(&self.phase)?;
@@ -76,8 +71,8 @@ impl<I: Io> Server<I> {
         Ok(())
     }
 
-    /// Returns whether the remote side has this cluster's id and history. Releases up to 0.9 send
-    /// only the id.
+    /// Returns whether the remote side has this cluster's id and history. A client may send only the
+    /// id.
     pub(super) fn shares_history(&self, id: ConnectionId, peer_info: &PeerInfo) -> bool {
         let NodePhase::Serving(serving) = &self.phase else { return false };
         let peer_history = self.connections.identity_tags(id).and_then(|tags| tags.history);
@@ -276,12 +271,9 @@ impl<I: Io> Server<I> {
         let acknowledged = self.handshaker.known_progress(member);
         let has_lost_state =
             detect_lost_state(&acknowledged, peer_info.term, peer_info.last.index).is_some();
-        let tags = self.connections.identity_tags(id)?;
-        // Releases after 0.10, which send `state`, report their own data loss and recover from it.
-        let can_recover = tags.state.is_some();
-        let should_report_loss = tags.is_regressed || (has_lost_state && !can_recover);
         let NodePhase::Serving(serving) = &mut self.phase else { return None };
-        if code == HelloRejection::REGRESSED && should_report_loss {
+        // Only a node without a cluster is rejected in this way. A member reports its own loss.
+        if code == HelloRejection::REGRESSED && has_lost_state {
             serving.driver.record_data_loss(node, &peer_info.address, DataLoss::RolledBack);
         }
         Some(if serving.driver.is_member_expendable(self.now, node) {

@@ -47,7 +47,7 @@ impl<I: Io> Server<I> {
             HelloRejection::WIPED => is_peer_lagging,
             // The peer has sent the progress that it recorded for this node. It admits this node
             // once this node is in doubt; see docs/internals/rollback-protocol.md.
-            _ => !is_id_taken && tags.known_progress.is_some(),
+            _ => !is_id_taken,
         };
         if is_temporary
             || rejected_by == self.local_id

@@ -12,7 +12,7 @@ use raft_model::events::LogEvent;
 use raft_model::{DoubtReason, LogId, Member, NodeId};
 use raft_ops::config::SyncPolicy;
 use raft_storage::{LineageReport, LineageWork, MetadataUpdate, Quarantine, QuarantineReason};
-use raft_wire::{HelloRejection, IdentityTags, MemberState, PeerInfo, PeerState};
+use raft_wire::{HelloRejection, IdentityTags, MemberState, PeerState};
 
 use super::Server;
 use super::parts::phase::{NodePhase, ServingState};
@@ -115,12 +115,17 @@ impl<I: Io> Server<I> {
     pub(super) fn handle_rollback_evidence(
         &mut self,
         id: ConnectionId,
-        (peer, peer_info): (Member, &PeerInfo),
+        peer: Member,
         rejection: Option<HelloRejection>,
     ) -> Result<(), HandshakeError> {
         let Some(connection) = self.connections.get(id) else { return Ok(()) };
         let NodePhase::Serving(serving) = &mut self.phase else { return Ok(()) };
         let (tags, local_node) = (connection.reader.identity(), self.handshaker.local_node());
+        let Some(state) = &tags.state else {
+            let text =
+                format!("node {} belongs to this cluster, but has sent no peer state", peer.id);
+            return Err(reject(HelloRejection::PROTOCOL, text));
+        };
         let reported_progress = tags
             .known_progress
             .filter(|(incarnation, _)| *incarnation == local_node.member.incarnation);
@@ -129,12 +134,6 @@ impl<I: Io> Server<I> {
             Some(HelloRejection::CLONE)
                 if tags.member_state == Some(MemberState::InUse)
                     || progress.boot == local_node.boot =>
-            {
-                true
-            }
-            // Releases up to 0.9 send no evidence with their rejection.
-            Some(HelloRejection::CLONE | HelloRejection::REGRESSED)
-                if reported_progress.is_none() =>
             {
                 true
             }
@@ -153,14 +152,12 @@ impl<I: Io> Server<I> {
         let is_boot_taken = knows_other_process && progress.boot >= local_node.boot;
         let has_quorum_without_local = tags.member_state == Some(MemberState::Replaceable);
         let evidence = PeerEvidence { progress, knows_other_process, has_quorum_without_local };
-        let state = tags.peer_state(peer_info);
         let ServingState { protection, driver, .. } = &mut **serving;
-        if has_superseded_log(&state, driver.raft()) {
+        if has_superseded_log(state, driver.raft()) {
             let max_delay = MAX_HELLO_DELAY + self.now.since(connection.hello_arrived_after);
-            self.handshaker.clear_contradicted_progress(peer, &state, max_delay);
+            self.handshaker.clear_contradicted_progress(peer, state, max_delay);
         }
-        let verdict =
-            protection.on_handshake(self.now, driver.raft_mut(), (peer, &state), evidence);
+        let verdict = protection.on_handshake(self.now, driver.raft_mut(), (peer, state), evidence);
         if is_boot_taken {
             // Raising the boot count destroys the evidence, so the doubt must be durable first.
             driver.persist_metadata(MetadataUpdate::Provenance(protection.provenance().clone()));
@@ -173,18 +170,10 @@ impl<I: Io> Server<I> {
 
     /// Starts the state exchange: on a new connection between members, each side first sends its
     /// state.
-    pub(super) fn exchange_states(&mut self, id: ConnectionId, peer: Member, peer_info: &PeerInfo) {
-        let Some(connection) = self.connections.get_mut(id) else { return };
+    pub(super) fn exchange_states(&mut self, id: ConnectionId) {
         let NodePhase::Serving(serving) = &mut self.phase else { return };
-        let tags = connection.reader.identity();
-        if tags.state.is_some() {
-            let local_state = serving.protection.local_state(serving.driver.raft());
-            self.send(id, |out| local_state.encode_frame(out));
-        } else {
-            // An earlier release sends no state reports, so derive its state from the handshake.
-            let state = tags.peer_state(peer_info);
-            self.handle_peer_state(id, peer, state);
-        }
+        let local_state = serving.protection.local_state(serving.driver.raft());
+        self.send(id, |out| local_state.encode_frame(out));
     }
 
     pub(super) fn handle_peer_state(&mut self, id: ConnectionId, peer: Member, state: PeerState) {
@@ -312,9 +301,7 @@ impl<I: Io> Server<I> {
         for id in self.connections.ids_in_stage(|stage| {
             matches!(stage, ConnectionStage::Peer { relation: PeerRelation::SameCluster, .. })
         }) {
-            if self.connections.identity_tags(id).is_some_and(|tags| tags.state.is_some()) {
-                self.send(id, |out| state.encode_frame(out));
-            }
+            self.send(id, |out| state.encode_frame(out));
         }
     }
 

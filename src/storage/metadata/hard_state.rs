@@ -33,8 +33,8 @@ const FLAG_CLEAN_SHUTDOWN: u16 = 2;
 /// Where the [`LastStop`] is in the page's body: at its end, because the provenance varies in length.
 const LAST_STOP_OFFSET: usize = PAGE_BYTES - PAGE_BODY_OFFSET - 24;
 
-/// Stored in the quarantine field while the node is in doubt, so that release 0.10 doesn't let it
-/// vote either.
+/// Stored in the quarantine field while the node is in doubt. Release 0.10 marked a regressed node
+/// with the same code.
 const IN_DOUBT_CODE: u64 = 1;
 
 /// The maximum for counters that increase on every startup. It is far below [`MAX_COUNTER`], so
@@ -327,5 +327,26 @@ impl<D: Disk> HardStateFile<D> {
             .write_at(COPY_OFFSETS[copy] as u64, &page)
             .map_err(StorageError::disk("write", path))?;
         self.file.sync().map_err(StorageError::disk("sync", path))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_model::{ClusterId, DoubtReason, Epoch};
+
+    use super::*;
+
+    #[test]
+    fn node_that_release_0_10_marked_as_regressed_is_in_doubt() {
+        let (node, cluster) = (NodeId::new(3).unwrap(), Some((ClusterId(7), Epoch(1))));
+        let identity = DirectoryIdentity { node, incarnation: Incarnation(9), cluster };
+        let page = HardStateRecord::new(identity).encode();
+        let (flags, body) = PAGE_KIND.decode(&page).unwrap();
+        // That release wrote 1 at offset 128, and only zeros after it.
+        let mut body = body[..128 - PAGE_BODY_OFFSET].to_vec();
+        body.put_u64_le(1);
+        let record = HardStateRecord::decode(&PAGE_KIND.encode(flags, &body)).unwrap();
+        assert_eq!(record.provenance.doubt, Some(DoubtReason::Regressed));
+        assert_eq!(record.pending_quarantine, None);
     }
 }

@@ -111,7 +111,7 @@ fn handshake_carries_the_memory_limit() {
 fn handshake_carries_the_snapshot_window_after_the_identity_fields() {
     let (_, hello) = sample_hellos().remove(0);
     for snapshot_window in [None, Some(16 << 20)] {
-        let identity = IdentityTags { is_regressed: true, ..IdentityTags::default() };
+        let identity = IdentityTags { address_hashes: vec![7], ..IdentityTags::default() };
         let tags = HelloTags { snapshot_window, identity, ..HelloTags::default() };
         let bytes = encode_to_bytes(|out| hello.encode_with_tags(&tags, out));
         let mut reader = fill_reader(FrameReader::inbound(), &bytes);

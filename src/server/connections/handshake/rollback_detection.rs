@@ -3,9 +3,8 @@
 //! docs/internals/rollback-protocol.md.
 //!
 //! A hello that is behind the known progress may only have been delayed, so it is rejected as
-//! `outdated`. The peer then compares the progress with its current log, and retries. Releases up
-//! to 0.10 don't, so they are rejected as `regressed`: at once after a restart, and otherwise if
-//! they stay behind. `outdated_starts` tracks that.
+//! `outdated`. The peer then compares the progress with its current log, and retries. Only a
+//! peer without a cluster, which can't recover in that way, is rejected as `regressed`.
 
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ use raft_model::{
 use raft_wire::{HelloRejection, KnownProgress, PeerInfo, PeerState};
 
 use super::{HandshakeError, Handshaker, KnownStart, LocalState, reject};
-use crate::identity::data_loss::{describe_data_loss, describe_lower_boot, detect_lost_state};
+use crate::identity::data_loss::{describe_lower_boot, detect_lost_state};
 
 /// The index of the bootstrap entry, which isn't binding until an entry after it is committed.
 const BOOTSTRAP_INDEX: Index = Index(1);
@@ -36,6 +35,10 @@ pub(super) struct ProgressRecord {
     known: KnownProgress,
     /// When this node learned of the latest acknowledgement.
     advanced_at: Time,
+    /// The process that was last rejected as `outdated` with the known boot count, and the progress
+    /// at its first rejection. Its retries are compared with that, because under load a later report
+    /// could overtake each of them.
+    retry_baseline: Option<(StartNumber, KnownProgress)>,
 }
 
 impl Handshaker {
@@ -65,9 +68,8 @@ impl Handshaker {
                 || configuration.member(*member).is_some()
                 || has_capacity && record.known.term > term
         });
-        self.outdated_starts.retain(|member, _| self.peer_progress.contains_key(member));
         for report in matches {
-            let ProgressRecord { known, advanced_at } =
+            let ProgressRecord { known, advanced_at, .. } =
                 self.peer_progress.entry(report.member).or_default();
             let previous = (known.term, known.matched);
             known.record(term, commit, *report);
@@ -80,7 +82,6 @@ impl Handshaker {
     /// Clears the progress that was reported in a previous cluster.
     pub(crate) fn clear_progress(&mut self) {
         self.peer_progress.clear();
-        self.outdated_starts.clear();
     }
 
     /// Clears the acknowledged progress of `member` if its reported `state` contradicts it. The
@@ -91,7 +92,8 @@ impl Handshaker {
         state: &PeerState,
         max_delay: Duration,
     ) {
-        let Some(ProgressRecord { known, advanced_at }) = self.peer_progress.get_mut(&member)
+        let Some(ProgressRecord { known, advanced_at, retry_baseline }) =
+            self.peer_progress.get_mut(&member)
         else {
             return;
         };
@@ -100,7 +102,7 @@ impl Handshaker {
             && self.now.since(*advanced_at) < max_delay;
         if !may_be_overtaken && detect_lost_state(known, state.term, state.last.index).is_some() {
             *known = KnownProgress { boot: known.boot, ..KnownProgress::default() };
-            self.outdated_starts.remove(&member);
+            *retry_baseline = None;
         }
     }
 
@@ -132,11 +134,11 @@ impl Handshaker {
         member: Member,
         peer: &PeerInfo,
     ) -> Result<(), HandshakeError> {
-        let Some(&ProgressRecord { known, .. }) = self.peer_progress.get(&member) else {
+        let Some(record) = self.peer_progress.get_mut(&member) else {
             return Ok(());
         };
-        if peer.boot != known.boot {
-            return check_progress(&known, member, peer);
+        if peer.boot != record.known.boot {
+            return check_progress(&record.known, member, peer);
         }
         // A leader's report about this same process may have overtaken its hello. A process that
         // was admitted before checks the known progress itself, and a different process with the
@@ -144,18 +146,10 @@ impl Handshaker {
         if self.starts.get(&member).is_some_and(|known| known.boot == peer.boot) {
             return Ok(());
         }
-        // Compare with the progress at the first rejection, since later reports may again overtake
-        // the retried hello.
-        let outdated = self.outdated_starts.get(&member).filter(|(start, ..)| *start == peer.start);
-        let (_, baseline, first_rejected_at) =
-            outdated.copied().unwrap_or((peer.start, known, self.now));
-        check_progress(&baseline, member, peer).map_err(|error| {
-            if self.now >= first_rejected_at + MAX_HELLO_DELAY {
-                return error;
-            }
-            self.outdated_starts.insert(member, (peer.start, baseline, first_rejected_at));
-            reject_as_outdated(member)
-        })
+        let baseline = record.retry_baseline.filter(|(start, _)| *start == peer.start);
+        let baseline = baseline.map_or(record.known, |(_, progress)| progress);
+        check_progress(&baseline, member, peer)
+            .inspect_err(|_| record.retry_baseline = Some((peer.start, baseline)))
     }
 
     /// Checks that this is the latest start of the member, and that no other process has the same
@@ -168,6 +162,11 @@ impl Handshaker {
     ) -> Result<(), HandshakeError> {
         if let Some(KnownStart { boot, start, .. }) = self.starts.get(&member) {
             if peer.boot < *boot {
+                // The hello may have waited while the member restarted, and a member can find out
+                // by itself.
+                if peer.cluster.is_some() {
+                    return Err(reject_as_outdated(member));
+                }
                 let message = describe_lower_boot(member.id, *boot, peer.boot);
                 return Err(reject(HelloRejection::REGRESSED, message));
             }
@@ -185,7 +184,7 @@ impl Handshaker {
         let latest =
             KnownStart { boot: peer.boot, start: peer.start, hello_seq: self.accepted_hello_count };
         self.starts.insert(member, latest);
-        self.outdated_starts.remove(&member);
+        self.peer_progress.entry(member).and_modify(|record| record.retry_baseline = None);
         self.evict_non_members(local);
         Ok(())
     }
@@ -213,25 +212,10 @@ fn check_progress(
     member: Member,
     peer: &PeerInfo,
 ) -> Result<(), HandshakeError> {
-    let message = match detect_lost_state(known, peer.term, peer.last.index) {
-        Some(loss) => describe_data_loss(member.id, &loss),
-        None if peer.boot < known.boot => describe_lower_boot(member.id, known.boot, peer.boot),
-        None => return Ok(()),
-    };
-    Err(reject(HelloRejection::REGRESSED, message))
-}
-
-/// Replaces the claim that `member` has regressed, if that member can find out by itself. This node
-/// can't be sure: the hello may have waited while the member went on, or even restarted.
-pub(super) fn withhold_accusation(
-    error: HandshakeError,
-    member: Member,
-    local: &LocalState<'_>,
-) -> HandshakeError {
-    if error.code == HelloRejection::REGRESSED && local.does_peer_check_itself {
-        return reject_as_outdated(member);
+    if peer.boot < known.boot || detect_lost_state(known, peer.term, peer.last.index).is_some() {
+        return Err(reject_as_outdated(member));
     }
-    error
+    Ok(())
 }
 
 fn reject_as_outdated(member: Member) -> HandshakeError {

@@ -139,16 +139,14 @@ impl<S> ConnectionTable<S> {
         self.identity_tags(id)?.state.as_ref()
     }
 
-    /// Returns whether the remote side is a member that supports liveness probes. Earlier versions
-    /// disconnect after replying to one.
+    /// Returns whether both sides connected as members, so that a bootstrap offer is a liveness
+    /// probe. Otherwise the remote side disconnects after replying to it.
     pub(crate) fn supports_probes(&self, id: ConnectionId) -> bool {
-        // Nodes up to version 0.9 send no history id in their handshake.
         self.by_id.get(&id).is_some_and(|connection| {
             matches!(
                 connection.stage,
                 ConnectionStage::Peer { relation: PeerRelation::SameCluster, .. }
-            ) && connection.reader.identity().history.is_some()
-                && !connection.sent_hello_without_cluster
+            ) && !connection.sent_hello_without_cluster
         })
     }
 }

@@ -143,7 +143,6 @@ impl NodePhase {
             feature_level: serving.driver.required_feature_level(),
             is_stopping,
             is_peer_in_doubt: false,
-            does_peer_check_itself: false,
         }
     }
 

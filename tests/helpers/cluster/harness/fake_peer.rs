@@ -11,7 +11,7 @@ use raft_model::{
 };
 use raft_wire::{
     BootstrapReply, ConnectionKind, DecodedFrame, Frame, FrameReader, Hello, HelloReply,
-    HelloResult, PeerInfo, Recipient, encode_message,
+    HelloResult, HelloTags, PeerInfo, PeerState, Recipient, encode_message,
 };
 
 use super::raw::fill_reader;
@@ -94,7 +94,17 @@ impl FakePeer {
             );
         };
         let mut bytes = BytesMut::new();
-        self.hello_reply(&hello).encode(&mut bytes);
+        let reply = self.hello_reply(&hello);
+        // A member reports its state in the handshake, and again in its first frame.
+        let state =
+            self.cluster_id.map(|_| PeerState { last: reply.party.last, ..PeerState::default() });
+        let mut tags = HelloTags::default();
+        tags.identity.history = connection.reader.identity().history.filter(|_| state.is_some());
+        tags.identity.state.clone_from(&state);
+        reply.encode_with_tags(&tags, &mut bytes);
+        if let Some(state) = state {
+            state.encode_frame(&mut bytes);
+        }
         connection.send_bytes(&bytes);
         connection
     }

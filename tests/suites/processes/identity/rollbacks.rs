@@ -4,13 +4,13 @@
 //! A node has *regressed* if its peers know that it has lost state which it had acknowledged. See
 //! docs/internals/rollback-protocol.md.
 
+use std::io::Write;
 use std::net::TcpStream;
 
 use raft_test_cluster::harness::{
-    ClusterSpec, DropRule, FaultInjector, Release, ReleaseCheckout, assert_contains, make_leader,
-    node_label,
+    ClusterSpec, DropRule, FaultInjector, assert_contains, make_leader, node_label, raw,
 };
-use raft_wire::StatusRole;
+use raft_wire::{ConnectionKind, StatusRole};
 
 use super::*;
 use crate::membership::auto_join::{AUTO_JOIN, bootstrap_cluster};
@@ -160,30 +160,23 @@ fn recover_works_when_the_surviving_majority_lacks_a_reported_commit() {
 }
 
 #[test]
-#[ignore = "needs the git history and --full"]
-fn node_marked_regressed_by_0_10_recovers_in_rolling_upgrade() {
-    let old_binary = ReleaseCheckout::built(Release::V0_10).raft_binary();
-    for upgrade_order in [[3, 1, 2], [1, 2, 3]] {
-        let mut cluster = Cluster::new(&ClusterSpec::DEFAULT);
-        let current_binary = std::mem::replace(&mut cluster.node_binary, old_binary.clone());
-        cluster.start_all();
-        roll_back_node_3(&mut cluster, 1);
-        cluster.start_all();
-        cluster.node(3).expect_exit(6, &["regressed"]);
-        cluster.node_binary = current_binary;
-        for id in upgrade_order {
-            if cluster.is_running(id) {
-                cluster.node(id).shut_down();
-            }
-            cluster.start_node(id);
-            cluster.wait_for_status(id);
-            cluster.client().put_until_acked("upgraded", "value");
-        }
-        cluster.node(3).wait_for_outputs(&["regressed", "vote_restored"]);
-        make_leader(&cluster, 3);
-        wait_for_recovery(&cluster, &[CONVERGING, REJOINING, &["suspended"]].concat());
-        assert_eq!(count_keys(&cluster, "late"), KEY_COUNT);
-    }
+fn member_that_sends_no_peer_state_is_rejected() {
+    let mut cluster = bootstrap_cluster(&ClusterSpec::DEFAULT);
+    let member = wait_for_identity(&cluster, 3);
+    cluster.node(3).kill();
+    let status = cluster.wait_for_status(1);
+    let hello = raw::client_hello_with(|hello| {
+        (hello.purpose, hello.party.member) = (ConnectionKind::Peer, Some(member));
+        (hello.party.cluster, hello.party.epoch) = (status.cluster, status.epoch);
+        hello.party.cluster_name = ClusterSpec::DEFAULT.name.to_owned();
+    });
+    // The first rejections may be `contested`, until node 1 notices that node 3 has exited.
+    wait_until("the rejection", || {
+        let mut stream = raw::connect(&cluster, 1);
+        stream.write_all(&hello).expect("failed to send the hello");
+        let text = raw::read_hello_reply(&mut stream).expect_err("the hello should be rejected");
+        text.contains("has sent no peer state")
+    });
 }
 
 #[test]

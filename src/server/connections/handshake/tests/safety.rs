@@ -1,8 +1,8 @@
 //! Tests of the handshake checks that protect the data: lost state, copied directories, and which
 //! rejections can make a node exit.
 //!
-//! A peer that has lost acknowledged state is rejected as `REGRESSED`, or as `OUTDATED` while its
-//! hello may only have been delayed.
+//! A peer that has lost acknowledged state is rejected as `OUTDATED`, since its hello may only have
+//! been delayed.
 
 use std::time::Duration;
 
@@ -64,9 +64,9 @@ fn overwritten_uncommitted_entries_do_not_count_as_lost() {
     let mut handshaker = handshaker(1, 1);
     record_progress(&mut handshaker, 3, 5, 10);
     assert_eq!(rejection_after_restart(&mut handshaker, 4, 6), None);
-    assert_eq!(rejection_after_restart(&mut handshaker, 4, 4), Some(HelloRejection::REGRESSED));
-    assert_eq!(rejection_after_restart(&mut handshaker, 3, 9), Some(HelloRejection::REGRESSED));
-    assert_eq!(rejection_after_restart(&mut handshaker, 2, 10), Some(HelloRejection::REGRESSED));
+    assert_eq!(rejection_after_restart(&mut handshaker, 4, 4), Some(HelloRejection::OUTDATED));
+    assert_eq!(rejection_after_restart(&mut handshaker, 3, 9), Some(HelloRejection::OUTDATED));
+    assert_eq!(rejection_after_restart(&mut handshaker, 2, 10), Some(HelloRejection::OUTDATED));
 }
 
 #[test]
@@ -83,9 +83,9 @@ fn known_progress_survives_leader_that_cannot_reach_member() {
     let mut handshaker = handshaker(1, 1);
     record_progress(&mut handshaker, 3, 8, 10);
     record_progress(&mut handshaker, 4, 8, 0);
-    assert_eq!(rejection_after_restart(&mut handshaker, 3, 9), Some(HelloRejection::REGRESSED));
+    assert_eq!(rejection_after_restart(&mut handshaker, 3, 9), Some(HelloRejection::OUTDATED));
     record_progress(&mut handshaker, 5, 3, 3);
-    assert_eq!(rejection_after_restart(&mut handshaker, 5, 7), Some(HelloRejection::REGRESSED));
+    assert_eq!(rejection_after_restart(&mut handshaker, 5, 7), Some(HelloRejection::OUTDATED));
     assert_eq!(rejection_after_restart(&mut handshaker, 5, 8), None);
 }
 
@@ -140,7 +140,7 @@ fn reports_of_deposed_leaders_keep_later_progress_in_bounded_memory() {
     let mut handshaker = handshaker(1, 1);
     record_progress(&mut handshaker, 200, 10, 10);
     report_other_node(&mut handshaker, 199);
-    assert_eq!(rejection_after_restart(&mut handshaker, 200, 9), Some(HelloRejection::REGRESSED));
+    assert_eq!(rejection_after_restart(&mut handshaker, 200, 9), Some(HelloRejection::OUTDATED));
     for term in (3..199).rev() {
         report_other_node(&mut handshaker, term);
         assert!(handshaker.peer_progress.len() <= MAX_MEMBERS as usize + 1);
@@ -148,7 +148,7 @@ fn reports_of_deposed_leaders_keep_later_progress_in_bounded_memory() {
 }
 
 #[test]
-fn member_still_behind_after_hello_delay_has_regressed() {
+fn member_that_stays_behind_is_rejected_until_it_is_in_doubt() {
     let mut handshaker = handshaker(1, 1);
     record_progress(&mut handshaker, 3, 10, 10);
     let check =
@@ -160,8 +160,11 @@ fn member_still_behind_after_hello_delay_has_regressed() {
         "this hello may predate the rejection"
     );
     handshaker.set_time(Time::ZERO + MAX_HELLO_DELAY);
-    assert_eq!(check(&mut handshaker, 9), Some(HelloRejection::REGRESSED));
-    assert_eq!(check(&mut handshaker, 9), Some(HelloRejection::REGRESSED));
+    assert_eq!(check(&mut handshaker, 9), Some(HelloRejection::OUTDATED));
+    let hello = self::handshaker(2, 1).build_hello(None, &local_state(3, 9));
+    let in_doubt = PeerState { is_in_doubt: true, ..PeerState::default() };
+    let result = handshaker.check_hello(&hello, &local_state(9, 50).with_peer(Some(&in_doubt)));
+    assert_eq!(result, Ok(PeerRelation::SameCluster));
 }
 
 #[test]
@@ -221,7 +224,7 @@ fn entries_acknowledged_before_first_commit_may_be_discarded() {
     record_progress(&mut handshaker, 3, 1, 2);
     assert_eq!(rejection_after_restart(&mut handshaker, 3, 1), None);
     record_progress(&mut handshaker, 3, 2, 2);
-    assert_eq!(rejection_after_restart(&mut handshaker, 3, 1), Some(HelloRejection::REGRESSED));
+    assert_eq!(rejection_after_restart(&mut handshaker, 3, 1), Some(HelloRejection::OUTDATED));
 }
 
 #[test]
@@ -237,8 +240,8 @@ fn safety_rejection_must_come_from_a_node_in_a_cluster() {
 }
 
 #[test]
-fn peer_that_checks_itself_is_not_accused_because_of_a_delayed_hello() {
-    let local = local_state(9, 50).with_peer(Some(&PeerState::default()));
+fn member_is_not_accused_because_of_a_delayed_hello() {
+    let local = local_state(9, 50);
     let hello = |boot, last| handshaker(2, boot).build_hello(None, &local_state(3, last));
     let mut handshaker = handshaker(1, 1);
     let peer = PeerMatch { member: member(2), matched: Index(10), boot: Boot(2) };
@@ -248,4 +251,13 @@ fn peer_that_checks_itself_is_not_accused_because_of_a_delayed_hello() {
         let error = handshaker.check_hello(&hello(boot, last), &local).unwrap_err();
         assert_eq!(error.code, HelloRejection::OUTDATED, "{}", error.message);
     }
+}
+
+#[test]
+fn copy_from_before_the_bootstrap_is_rejected_as_regressed() {
+    let mut handshaker = handshaker(1, 1);
+    assert_eq!(rejection_for_boot(&mut handshaker, 3, 3, 10), None);
+    let hello = self::handshaker(2, 2).build_hello(None, &LocalState::default());
+    let error = handshaker.check_hello(&hello, &local_state(9, 50)).unwrap_err();
+    assert_eq!(error.code, HelloRejection::REGRESSED, "{}", error.message);
 }

@@ -38,7 +38,6 @@ fn member_state(members: &Configuration, last_index: u64) -> LocalState<'_> {
         feature_level: 1,
         is_stopping: false,
         is_peer_in_doubt: false,
-        does_peer_check_itself: false,
     }
 }
 
@@ -338,9 +337,9 @@ fn earlier_boot_and_clone_are_rejected_but_later_boot_is_admitted() {
     assert_eq!(check(3, 77), Ok(PeerRelation::SameCluster));
     assert_eq!(check(3, 77), Ok(PeerRelation::SameCluster), "the same process may reconnect");
     assert_eq!(check(3, 78), Err(HelloRejection::CLONE));
-    assert_eq!(check(2, 76), Err(HelloRejection::REGRESSED));
+    assert_eq!(check(2, 76), Err(HelloRejection::OUTDATED));
     assert_eq!(check(4, 79), Ok(PeerRelation::SameCluster));
-    assert_eq!(check(3, 77), Err(HelloRejection::REGRESSED));
+    assert_eq!(check(3, 77), Err(HelloRejection::OUTDATED));
 }
 
 #[test]
@@ -358,15 +357,15 @@ fn member_that_lost_acknowledged_entries_is_rejected() {
         node1.check_hello(&hello, &local).map_err(|error| error.code)
     };
     assert_eq!(check(2, 4, 15), Ok(PeerRelation::SameCluster));
-    assert_eq!(check(1, 4, 15), Err(HelloRejection::REGRESSED), "an earlier boot");
-    assert_eq!(check(3, 3, 15), Err(HelloRejection::REGRESSED), "an earlier term");
-    assert_eq!(check(3, 4, 14), Err(HelloRejection::REGRESSED), "a shorter log in that term");
+    assert_eq!(check(1, 4, 15), Err(HelloRejection::OUTDATED), "an earlier boot");
+    assert_eq!(check(3, 3, 15), Err(HelloRejection::OUTDATED), "an earlier term");
+    assert_eq!(check(3, 4, 14), Err(HelloRejection::OUTDATED), "a shorter log in that term");
     assert_eq!(
         check(3, 5, 12),
         Ok(PeerRelation::SameCluster),
         "only uncommitted entries were replaced"
     );
-    assert_eq!(check(3, 5, 9), Err(HelloRejection::REGRESSED), "behind the commit index");
+    assert_eq!(check(3, 5, 9), Err(HelloRejection::OUTDATED), "behind the commit index");
 }
 
 #[test]

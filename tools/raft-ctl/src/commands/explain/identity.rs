@@ -29,8 +29,8 @@ const IDENTITY_EVENTS: [LogEvent; 4] = [
     LogEvent::OtherCluster,
 ];
 
-/// A connection attempt in which a member accepted a node, or rejected it as wiped or as an older
-/// copy.
+/// A connection attempt in which a member accepted a node or rejected it as wiped, or in which the
+/// node found that it runs on an older copy.
 #[derive(Clone, Copy)]
 struct HandshakeOutcome<'a> {
     at: i64,
@@ -54,7 +54,7 @@ impl<'a> Timeline<'a> {
         if event.is_connection_to(node) {
             return Some(HandshakeOutcome { at, rejection: None });
         }
-        // Only releases up to 0.10 are accused by their peers. Later ones report their own loss.
+        // A node on an older copy reports that itself, while a wiped one is rejected by its peers.
         let is_own_report = event.node_id() == node && event.is(LogEvent::Regressed);
         let reason = if is_own_report {
             event.str_detail(field!(Regressed, detail))
@@ -63,8 +63,7 @@ impl<'a> Timeline<'a> {
         };
         let is_wiped = is_rejection_with(HelloRejection::WIPED, reason);
         // If the member itself was running, the rejection concerns a second process with its id.
-        let lacks_data =
-            (is_wiped || reports_lost_state(node, reason)) && !self.ran_with_data(node, at);
+        let lacks_data = (is_own_report || is_wiped) && !self.ran_with_data(node, at);
         lacks_data.then_some(HandshakeOutcome { at, rejection: Some(reason) })
     }
 

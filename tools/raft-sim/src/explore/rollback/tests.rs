@@ -78,10 +78,10 @@ fn quarantined_bootstrap_node_ignores_bootstrap_configuration() {
 }
 
 #[test]
-fn older_release_leader_cannot_overwrite_entry_committed_before_restart() {
+fn leader_whose_lineage_shows_no_fork_cannot_overwrite_entry_committed_before_restart() {
     let (state, acked_write) = SearchState::after_rollback(0);
     let (host, mut protection) = restart(&state, WITNESS);
-    let leader_state = PeerState { is_legacy: true, ..PeerState::default() };
+    let leader_state = PeerState::default();
     let index = acked_write.header.id.index;
     for (prev, expected_verdict) in [
         (acked_write.header.id, PeerVerdict::Accept),
