@@ -4,12 +4,13 @@
 //! A node has *regressed* if its peers know that it has lost state which it had acknowledged. See
 //! docs/internals/rollback-protocol.md.
 
+use std::io::Write;
 use std::net::TcpStream;
 
 use raft_test_cluster::harness::{
-    ClusterSpec, DropRule, FaultInjector, assert_contains, make_leader, node_label,
+    ClusterSpec, DropRule, FaultInjector, assert_contains, make_leader, node_label, raw,
 };
-use raft_wire::StatusRole;
+use raft_wire::{ConnectionKind, StatusRole};
 
 use super::*;
 use crate::membership::auto_join::{AUTO_JOIN, bootstrap_cluster};
@@ -155,6 +156,26 @@ fn recover_works_when_the_surviving_majority_lacks_a_reported_commit() {
     kill_witness_after_its_election(|cluster| {
         recover_from(cluster, &[2, 3]);
         cluster.client().put_until_acked("next", "value");
+    });
+}
+
+#[test]
+fn member_that_sends_no_peer_state_is_rejected() {
+    let mut cluster = bootstrap_cluster(&ClusterSpec::DEFAULT);
+    let member = wait_for_identity(&cluster, 3);
+    cluster.node(3).kill();
+    let status = cluster.wait_for_status(1);
+    let hello = raw::client_hello_with(|hello| {
+        (hello.purpose, hello.party.member) = (ConnectionKind::Peer, Some(member));
+        (hello.party.cluster, hello.party.epoch) = (status.cluster, status.epoch);
+        hello.party.cluster_name = ClusterSpec::DEFAULT.name.to_owned();
+    });
+    // The first rejections may be `contested`, until node 1 notices that node 3 has exited.
+    wait_until("the rejection", || {
+        let mut stream = raw::connect(&cluster, 1);
+        stream.write_all(&hello).expect("failed to send the hello");
+        let text = raw::read_hello_reply(&mut stream).expect_err("the hello should be rejected");
+        text.contains("has sent no peer state")
     });
 }
 
