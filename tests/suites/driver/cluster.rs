@@ -548,10 +548,11 @@ impl Cluster {
 
     #[track_caller]
     pub(super) fn wait_for_leader(&mut self) -> u16 {
-        self.run_until("a leader that can commit", |cluster| {
+        self.run_until("a leader that takes writes", |cluster| {
             cluster.leader().is_some_and(|leader| {
                 let status = cluster.nodes[&leader].driver.raft().status();
-                status.role == RoleKind::Leader && status.has_committed_in_term
+                let has_level = cluster.feature_level(leader) > 0;
+                status.role == RoleKind::Leader && status.has_committed_in_term && has_level
             })
         });
         self.leader().expect("a leader was elected")

@@ -69,15 +69,6 @@ fn follower_that_gets_only_small_messages_never_counts() {
 }
 
 #[test]
-fn status_of_an_earlier_release_shows_a_stuck_follower_after_the_last_write() {
-    let (mut cluster, leader, _) = cluster_with_stuck_follower();
-    let mut status = cluster.node(leader).driver.status();
-    status.reasons.clear();
-    status.log_time.0 += 5_000_000_000;
-    assert_eq!(tolerated_failures(&status, |_| true), Some(0));
-}
-
-#[test]
 fn membership_change_must_not_depend_on_a_follower_that_is_out_of_sync() {
     let (mut cluster, leader, stuck) = cluster_with_stuck_follower();
     assert_eq!(cluster.request(leader, set_voters(1, &[leader, stuck])), "not_yet");

@@ -380,17 +380,7 @@ fn monitor_and_backup_permit_only_their_own_requests() {
     let machine = machine_with_users();
     for (user, expected) in [
         ("watcher", &["snapshot ls", "events", "log-level", "top"][..]),
-        (
-            "saver",
-            &[
-                "repair",
-                "snapshot trigger",
-                "snapshot ls",
-                "snapshot save",
-                "backup follow",
-                "backup follow",
-            ],
-        ),
+        ("saver", &["repair", "snapshot trigger", "snapshot ls", "snapshot save", "backup follow"]),
     ] {
         let is_allowed =
             |user, request: &RequestBody| authorize_user(user, request, &machine).is_ok();

@@ -19,7 +19,7 @@ use raft_commands::redis::{ArgError, Args, Reply};
 use raft_model::DecodeError;
 use raft_state::kv::{self, Action, MAX_STEPS, Operation, Response, TransactionBuilder};
 
-use super::direct::{CommandSteps, DirectCommand, SetMode, delete_reply, time_unit, was_applied};
+use super::direct::{CommandSteps, DirectCommand, SetMode, time_unit, was_applied};
 
 /// A command wrapped in `RAFT.ONCE` that is sent as a store transaction instead of an executor
 /// call.
