@@ -2,6 +2,8 @@
 
 use std::fmt::{Arguments, Write};
 
+use quick_xml::escape::partial_escape;
+
 /// The CSS for text and the background (`paper`). Headings use the class `title`.
 const BASE_CSS: &str = "text{font:13px system-ui,sans-serif;fill:#57606a}.title{font-weight:600;\
 font-size:15px;fill:#1f2328}.paper{fill:#fff}.grid{stroke:#d8dee4}";
@@ -21,7 +23,7 @@ impl Svg {
              role=\"img\"><title>{}</title><style>{BASE_CSS}{css}\
              @media(prefers-color-scheme:dark){{{BASE_DARK_CSS}{dark_css}}}</style>\n\
              <rect class=\"paper\" width=\"{width}\" height=\"{height}\"/>\n",
-            escape_xml(title)
+            partial_escape(title)
         ));
         svg
     }
@@ -31,7 +33,7 @@ impl Svg {
     }
 
     pub fn add_text(&mut self, (x, y): (f64, f64), attributes: &str, text: &str) {
-        let text = escape_xml(text);
+        let text = partial_escape(text);
         self.add_element(format_args!(
             "<text x=\"{x:.1}\" y=\"{y:.1}\" {attributes}>{text}</text>\n"
         ));
@@ -49,8 +51,4 @@ impl Svg {
         self.0.push_str("</svg>\n");
         self.0
     }
-}
-
-fn escape_xml(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }

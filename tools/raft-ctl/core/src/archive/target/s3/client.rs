@@ -14,11 +14,11 @@ use ureq::unversioned::transport::{ConnectProxyConnector, Connector, TcpConnecto
 use ureq::{Agent, AsSendBody, Body, ProxyProtocol};
 
 use super::credentials::CredentialProvider;
-use super::error::{ErrorClass, S3Error};
+use super::error::{ErrorBody, ErrorClass, ErrorDocument, S3Error};
 use super::request::{AttemptMode, IDLE_TIMEOUT, S3Request};
 use super::retry::Backoff;
 use super::tls::TlsConnector;
-use super::xml::Document;
+use super::xml;
 
 /// Enough for 32 parallel reads or deletions, plus concurrent uploads.
 const MAX_IDLE_CONNECTIONS: usize = 36;
@@ -40,10 +40,10 @@ pub(super) struct S3Client {
     has_responded: AtomicBool,
 }
 
-/// A successful response with its parsed XML body.
-pub(super) struct ParsedResponse<'a> {
+/// A successful response with its body.
+pub(super) struct TextResponse<'a> {
     pub(super) headers: &'a HeaderMap,
-    pub(super) document: Option<Document<'a>>,
+    pub(super) text: &'a str,
 }
 
 impl S3Client {
@@ -73,21 +73,20 @@ impl S3Client {
         self.fetch(request, |_| Some(()))
     }
 
-    /// Like `stream`, but reads the whole response and parses it as XML. `extract` returns `None`
-    /// if the response is not the expected one.
+    /// Like `stream`, but reads the whole response. `extract` returns `None` if the response is not
+    /// the expected one.
     pub(super) fn fetch<T>(
         &self,
         request: &S3Request<'_>,
-        extract: impl Fn(ParsedResponse<'_>) -> Option<T>,
+        extract: impl Fn(TextResponse<'_>) -> Option<T>,
     ) -> io::Result<T> {
         self.stream(request, |mut response| {
             let text = read_text(request, &mut response)?;
-            let document = Document::parse(&text);
             // S3 may send the status 200 before it knows the result.
-            if document.as_ref().is_some_and(|document| document.root_name == "Error") {
-                return Err(self.response_error(response.status(), document));
+            if let Some(ErrorDocument::Error(body)) = xml::parse(&text) {
+                return Err(self.response_error(response.status(), &body));
             }
-            extract(ParsedResponse { headers: response.headers(), document })
+            extract(TextResponse { headers: response.headers(), text: &text })
                 .ok_or_else(S3Error::invalid_response)
         })
     }
@@ -154,7 +153,7 @@ impl S3Client {
             return Ok(response);
         }
         let text = read_text(request, &mut response)?;
-        Err(self.response_error(response.status(), Document::parse(&text)))
+        Err(self.response_error(response.status(), &xml::parse(&text).unwrap_or_default()))
     }
 
     fn run_with_timeouts(
@@ -173,12 +172,8 @@ impl S3Client {
         self.agent.run(request)
     }
 
-    fn response_error(&self, status: StatusCode, document: Option<Document<'_>>) -> S3Error {
-        S3Error::from_response(
-            status,
-            document.as_ref(),
-            self.credentials.current().token().is_some(),
-        )
+    fn response_error(&self, status: StatusCode, body: &ErrorBody) -> S3Error {
+        S3Error::from_response(status, body, self.credentials.current().token().is_some())
     }
 
     fn to_io_error(&self, error: &S3Error) -> io::Error {

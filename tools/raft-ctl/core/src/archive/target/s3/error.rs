@@ -11,8 +11,7 @@
 use std::io::{self, ErrorKind};
 
 use http::StatusCode;
-
-use super::xml::Document;
+use serde::Deserialize;
 
 /// The server's error description is truncated to this length.
 const MAX_DESCRIPTION_CHARS: usize = 200;
@@ -53,6 +52,20 @@ pub(super) struct S3Error {
     pub(super) message: String,
 }
 
+/// The parts of an error response that are kept. Others may echo the request's credentials.
+#[derive(Deserialize, Default)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct ErrorBody {
+    code: String,
+    message: String,
+}
+
+/// A response whose root element shows that it is an error.
+#[derive(Deserialize)]
+pub(super) enum ErrorDocument {
+    Error(ErrorBody),
+}
+
 impl S3Error {
     pub(super) fn permanent(message: impl Into<String>) -> S3Error {
         S3Error { class: ErrorClass::Permanent(ErrorKind::Other), message: message.into() }
@@ -66,16 +79,14 @@ impl S3Error {
         S3Error::no_response("the server's response isn't a valid S3 response")
     }
 
-    /// Converts an error response. Keeps only its code and message, since other fields may echo the
-    /// request's credentials.
+    /// Converts an error response.
     pub(super) fn from_response(
         status: StatusCode,
-        document: Option<&Document<'_>>,
+        body: &ErrorBody,
         has_session_token: bool,
     ) -> S3Error {
-        let field = |name| document?.field(name);
-        let code = field("Code");
-        let message = field("Message");
+        let [code, message] = [body.code.trim(), body.message.trim()]
+            .map(|text| Some(text).filter(|text| !text.is_empty()));
         let class = classify(
             status,
             code.unwrap_or_default(),
@@ -170,15 +181,16 @@ fn classify_access_denied(message: &str) -> ErrorKind {
 
 #[cfg(test)]
 mod tests {
+    use super::super::xml;
     use super::*;
 
     fn response_error(status: u16, code: &str, message: &str, has_session_token: bool) -> S3Error {
-        let xml = format!(
+        let text = format!(
             "<Error><Code>{code}</Code><Message>{message}</Message><Token>t</Token></Error>"
         );
         S3Error::from_response(
             status.try_into().unwrap(),
-            Document::parse(&xml).as_ref(),
+            &xml::parse(&text).unwrap(),
             has_session_token,
         )
     }

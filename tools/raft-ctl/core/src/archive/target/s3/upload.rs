@@ -3,7 +3,9 @@
 use std::io::{self, Write};
 
 use http::header::ETAG;
+use quick_xml::escape::partial_escape;
 use rusty_s3::Method;
+use serde::Deserialize;
 
 use super::client::S3Client;
 use super::request::S3Request;
@@ -44,9 +46,10 @@ impl ObjectUpload<'_> {
         }
         let mut request = S3Request::post(&self.key, "");
         request.query.insert("uploads", "");
-        let upload_id = self
-            .client
-            .fetch(&request, |response| response.document?.field("UploadId").map(str::to_owned))?;
+        let upload_id = self.client.fetch(&request, |response| {
+            let started: StartedUpload = xml::parse(response.text)?;
+            Some(started.upload_id.trim().to_owned()).filter(|id| !id.is_empty())
+        })?;
         self.upload_id = Some(upload_id.clone());
         Ok(upload_id)
     }
@@ -73,9 +76,9 @@ impl ObjectUpload<'_> {
         let body = completion_xml(&self.etags);
         let mut request = S3Request::post(&self.key, &body).with_upload_id(&upload_id);
         request.headers.insert("content-type", "application/xml");
-        let result = self.client.fetch(&request, |response| {
-            (response.document?.root_name == "CompleteMultipartUploadResult").then_some(())
-        });
+        let result = self
+            .client
+            .fetch(&request, |response| xml::parse::<CompletedUpload>(response.text).map(drop));
         // If the response to a successful attempt was lost, the retry fails because the upload no
         // longer exists.
         if result.is_err() && !self.is_stored() {
@@ -129,11 +132,35 @@ impl Drop for ObjectUpload<'_> {
     }
 }
 
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct StartedUpload {
+    upload_id: String,
+}
+
+#[derive(Deserialize)]
+enum CompletedUpload {
+    CompleteMultipartUploadResult {},
+}
+
 fn completion_xml(etags: &[String]) -> String {
     let mut parts = String::new();
     for (part_number, etag) in (1..).zip(etags) {
-        let etag = xml::escape(etag);
+        let etag = partial_escape(etag);
         parts += &format!("<Part><PartNumber>{part_number}</PartNumber><ETag>{etag}</ETag></Part>");
     }
     format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_whole_result_completes_an_upload() {
+        let is_completed = |text: &str| xml::parse::<CompletedUpload>(text).is_some();
+        let text = " <CompleteMultipartUploadResult><Key>a</Key></CompleteMultipartUploadResult>";
+        assert!(is_completed(text) && !is_completed("<html/>"));
+        assert!((0..text.len()).all(|length| !is_completed(&text[..length])));
+    }
 }
