@@ -14,6 +14,7 @@ pub mod allocator;
 pub mod config;
 #[cfg(feature = "daemon")]
 pub mod daemon;
+pub mod duration;
 #[cfg(feature = "daemon")]
 pub mod metrics;
 pub mod proc_memory;

@@ -287,7 +287,7 @@ pub enum RejectionReason {
     NoLeader,
     /// There was no response before the deadline. The request was a read, or was never sent
     /// completely.
-    #[error("no response within {}; nothing was changed", format_duration(.0))]
+    #[error("no response within {0:.1?}; nothing was changed")]
     TimedOut(Duration),
     /// A node rejected the request.
     #[error("{text}")]
@@ -355,7 +355,7 @@ pub enum UnknownOutcomeReason {
     #[error("{0} closed the connection: {1}")]
     Closed(Endpoint, String),
     /// The deadline passed before the response arrived.
-    #[error("no response within {}", format_duration(.0))]
+    #[error("no response within {0:.1?}")]
     TimedOut(Duration),
     /// The node itself doesn't know the outcome, for example because it lost leadership in the
     /// meantime.
@@ -368,15 +368,6 @@ pub enum UnknownOutcomeReason {
     /// The state machine no longer has the outcome in its session cache.
     #[error("{0}")]
     Forgotten(CommandRejection),
-}
-
-fn format_duration(duration: &Duration) -> String {
-    let milliseconds = duration.as_millis();
-    match milliseconds {
-        ..1000 => format!("{milliseconds} ms"),
-        _ if milliseconds.is_multiple_of(1000) => format!("{} s", milliseconds / 1000),
-        _ => format!("{:.1} s", duration.as_secs_f64()),
-    }
 }
 
 /// One attempt to execute a request, with its result.

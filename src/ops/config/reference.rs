@@ -83,8 +83,8 @@ The file is UTF-8, at most 256 KiB long, in the format of Python's `configparser
 - Values are literal: quotes, `~` and variables aren't interpreted. `%%` is a percent sign.
   References to other keys, `[DEFAULT]` and continuation lines are errors.
 - A switch is `True`, `yes`, `on` or `1`, or `False`, `no`, `off` or `0`.
-- A duration is a whole number with `ms` (the default), `s`, `m`, `h` or `d`.
-- A size is a whole number with `B` (the default), `KiB` to `TiB`, or the decimal `KB` to `TB`.
+- A duration is a number with `ms` (the default), `s`, `m`, `h` or `d`, or a sum such as `1m30s`.
+- A size is a number with `B` (the default), `KiB` to `TiB`, or the decimal `KB` to `TB`.
 - Relative paths start at the working directory.
 
 ## Overriding the file

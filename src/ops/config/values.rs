@@ -6,27 +6,19 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+use bytesize::ParseOptions;
 use raft_model::{ClusterId, MAX_ADDRESS_BYTES, NodeId};
 
 use super::settings::{Address, ListenAddress};
+use crate::duration::parse_precise_duration;
 
 /// Duration units in milliseconds, largest first.
 const DURATION_UNITS: &[(&str, u64)] =
     &[("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
-/// Size units in bytes. The binary units come first, in descending order. Only they are used for
-/// formatting.
-const SIZE_UNITS: &[(&str, u64)] = &[
-    ("TiB", 1 << 40),
-    ("GiB", 1 << 30),
-    ("MiB", 1 << 20),
-    ("KiB", 1 << 10),
-    ("B", 1),
-    ("TB", 1_000_000_000_000),
-    ("GB", 1_000_000_000),
-    ("MB", 1_000_000),
-    ("KB", 1_000),
-];
+/// Size units in bytes, largest first.
+const SIZE_UNITS: &[(&str, u64)] =
+    &[("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
 
 /// The maximum length of a host name. RFC 1035 allows 253 bytes, but `host:port` must fit into a
 /// member address in the cluster configuration.
@@ -54,11 +46,15 @@ pub(super) fn parse_count(text: &str) -> Option<u64> {
     if all_digits { text.parse().ok() } else { None }
 }
 
-/// Parses a duration as in raft.ini: a whole number with `ms`, `s`, `m`, `h` or `d`, or without a
-/// unit for milliseconds.
+/// Parses a duration as in raft.ini, such as `150ms`, `1.5s` or `1h 30m`. A number without a unit
+/// means milliseconds, and fractions of a millisecond are rejected.
 #[must_use]
 pub fn parse_duration(text: &str) -> Option<Duration> {
-    parse_with_unit(text, DURATION_UNITS).map(Duration::from_millis)
+    let duration = parse_count(text.trim())
+        .map(Duration::from_millis)
+        .or_else(|| parse_precise_duration(text))?;
+    // This also rejects more milliseconds than a `u64` holds.
+    (Duration::from_millis(duration.as_millis() as u64) == duration).then_some(duration)
 }
 
 pub(super) fn format_duration(value: Duration) -> String {
@@ -66,28 +62,17 @@ pub(super) fn format_duration(value: Duration) -> String {
     format_with_unit(milliseconds, DURATION_UNITS)
 }
 
-/// Parses a size as in raft.ini: a whole number with `KiB`, `MiB`, `GiB`, `TiB`, `KB`, `MB`, `GB`,
-/// `TB` or `B`, or without a unit for bytes.
+/// Parses a size as in raft.ini, such as `64KiB`, `1.5GiB` or `2MB`. A number without a unit means
+/// bytes. `64M` is rejected, since it could be binary or decimal.
 #[must_use]
 pub fn parse_size(text: &str) -> Option<u64> {
-    parse_with_unit(text, SIZE_UNITS)
+    let size = ParseOptions::default().reject_short_units().parse(text).ok()?;
+    // bytesize saturates on overflow.
+    Some(size.as_u64()).filter(|bytes| *bytes < u64::MAX)
 }
 
 pub(super) fn format_size(bytes: u64) -> String {
-    // Only the binary units, from TiB down to B.
-    format_with_unit(bytes, &SIZE_UNITS[..5])
-}
-
-fn parse_with_unit(text: &str, units: &[(&str, u64)]) -> Option<u64> {
-    let digit_count = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at(digit_count);
-    let number = parse_count(number)?;
-    let unit = unit.trim();
-    if unit.is_empty() {
-        return Some(number);
-    }
-    let (_, scale) = units.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit))?;
-    number.checked_mul(*scale)
+    format_with_unit(bytes, SIZE_UNITS)
 }
 
 /// Parses a node's memory limit. A node can't run with less than the lower bound.
@@ -97,7 +82,8 @@ pub(super) fn parse_max_memory(text: &str) -> Result<u64, String> {
         .ok_or_else(|| "must be a size of 64MiB..64TiB, such as 4GiB".to_owned())
 }
 
-/// Formats `number` in the largest unit that divides it evenly.
+/// Formats `number` in the largest unit that divides it evenly, as the manual shows values.
+/// bytesize would round, and humantime would write `1s 500ms` for `1500ms`.
 fn format_with_unit(number: u64, units: &[(&str, u64)]) -> String {
     let divides = |scale: u64| number >= scale && number.is_multiple_of(scale);
     let best_unit = units.iter().find(|(_, scale)| divides(*scale)).or(units.last());
@@ -244,10 +230,21 @@ mod tests {
         assert_eq!(milliseconds("2 s"), Some(2_000));
         assert_eq!(milliseconds("5m"), Some(300_000));
         assert_eq!(milliseconds("1H"), Some(3_600_000));
-        for invalid in ["", "ms", "1.5s", "-1", "+1", "1 2", "2y", "1s1", "99999999999999999999"] {
+        assert_eq!(milliseconds("5M"), Some(300_000));
+        assert_eq!(milliseconds("1.5s"), Some(1_500));
+        assert_eq!(milliseconds("1m 30s"), Some(90_000));
+        for invalid in
+            ["", "ms", "1.5", "0.5ms", "-1", "+1", "1 2", "2x", "1s1", "99999999999999999999"]
+        {
             assert_eq!(milliseconds(invalid), None, "{invalid}");
         }
-        assert_eq!(milliseconds("18446744073709551615d"), None);
+    }
+
+    #[test]
+    fn overflowing_durations_are_rejected() {
+        for units in ["d", "s", "s1000ms", ".5s 0.5s"] {
+            assert_eq!(parse_duration(&format!("{}{units}", u64::MAX)), None, "{units}");
+        }
     }
 
     #[test]
@@ -257,7 +254,8 @@ mod tests {
         assert_eq!(parse_size("64 mib"), Some(64 << 20));
         assert_eq!(parse_size("1GiB"), Some(1 << 30));
         assert_eq!(parse_size("2MB"), Some(2_000_000));
-        for invalid in ["64M", "MiB", "1.5GiB", "0x10", "16777216TiB"] {
+        assert_eq!(parse_size("1.5GiB"), Some(3 << 29));
+        for invalid in ["", "64M", "MiB", "-1", "0x10", "16777216TiB"] {
             assert_eq!(parse_size(invalid), None, "{invalid}");
         }
     }

@@ -63,7 +63,6 @@ pub use offline::{
     DataDirArgs, DiffArgs, DumpArgs, LogCommand, LogShowArgs, MetaCommand, StatArgs, TailArgs,
     as_node_name,
 };
-pub use parse::duration_with_unit;
 pub use permissions::{RoleCommand, RoleSetArgs, UserCommand};
 pub use recover::{RecoverApplyArgs, RecoverCommand, RecoverPlanArgs};
 pub use repair::RepairCommand;

@@ -4,18 +4,19 @@ use std::time::Duration;
 
 use log::Level;
 use raft_ops::config;
+use raft_ops::duration::parse_precise_duration;
 use raft_state::kv::{ExpiryPolicy, MAX_TIME_TO_LIVE};
 
 use super::bench::RateList;
 
 /// Parses a duration with a unit, as in raft.ini. A bare number is rejected: raft.ini reads it as
 /// milliseconds, but on a command line most users mean seconds.
-pub fn duration_with_unit(text: &str) -> Result<Duration, String> {
+pub(super) fn duration_with_unit(text: &str) -> Result<Duration, String> {
     if text.bytes().all(|byte| byte.is_ascii_digit()) && !text.is_empty() {
         return Err(format!("give a unit, as in {text}s or {text}ms"));
     }
     config::parse_duration(text).ok_or_else(|| {
-        "expected a whole number with ms, s, m, h or d, for example 500ms, 30s or 12h".to_owned()
+        "expected a number with ms, s, m, h or d, for example 500ms, 30s or 12h".to_owned()
     })
 }
 
@@ -47,11 +48,9 @@ fn default_to_seconds(text: &str) -> String {
 
 /// Like [`duration`], but also accepts microseconds: `500us`.
 pub(super) fn latency(text: &str) -> Result<Duration, String> {
-    match text.strip_suffix("us") {
-        Some(number) => count(number).map(Duration::from_micros),
-        None => duration(text),
-    }
-    .map_err(|_| "expected a whole number with us, ms or s, for example 500us or 10ms".to_owned())
+    parse_precise_duration(text)
+        .filter(|latency| (Duration::from_micros(1)..=MAX_DURATION).contains(latency))
+        .ok_or_else(|| "expected a number with us, ms or s, for example 500us or 10ms".to_owned())
 }
 
 /// Parses the minimum severity of events.
@@ -181,8 +180,11 @@ mod tests {
     fn duration_must_be_nonzero_and_have_a_unit() {
         assert_eq!(duration("500ms"), Ok(Duration::from_millis(500)));
         assert_eq!(long_duration("5M"), Ok(Duration::from_secs(300)), "minutes, as in raft.ini");
+        assert_eq!(duration("1m30s"), Ok(Duration::from_secs(90)));
+        assert_eq!(latency("500us"), Ok(Duration::from_micros(500)));
+        assert!(latency("500").is_err() && latency("0us").is_err());
         assert_eq!(duration("5").unwrap_err(), "give a unit, as in 5s or 5ms");
-        for invalid in ["", "s", "-1s", "0s", "25h", "1 fortnight", "1m30s"] {
+        for invalid in ["", "s", "-1s", "0s", "25h", "1 fortnight", "1m30", "500us"] {
             assert!(duration(invalid).is_err(), "{invalid}");
         }
     }

@@ -9,8 +9,8 @@
 
 mod display;
 
-use raft_ctl_args::duration_with_unit;
 use raft_model::Index;
+use raft_ops::duration::parse_precise_duration;
 use raft_state::kv::{
     Action, Comparand, CompareOp, Condition, ExpiryPolicy, KeyRange, MAX_TIME_TO_LIVE, Operation,
     TransactionBuilder,
@@ -220,8 +220,7 @@ impl<'a> Parser<'a> {
             word if word.eq_ignore_ascii_case("session") => Some(ExpiryPolicy::Session),
             word => {
                 // A duration copied from a log listing may have several units, or finer ones.
-                let ttl =
-                    duration_with_unit(word).or_else(|_| humantime::parse_duration(word)).ok()?;
+                let ttl = parse_precise_duration(word)?;
                 (!ttl.is_zero() && ttl <= MAX_TIME_TO_LIVE).then_some(ExpiryPolicy::TimeToLive(ttl))
             }
         })

@@ -72,17 +72,9 @@ impl FromStr for SeedRange {
 }
 
 pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
-    let syntax_error = || format!("{text:?} isn't a time such as 20s or 500ms");
-    let (number, unit_ms) = match text.strip_suffix("ms") {
-        Some(number) => (number, 1),
-        None => (text.strip_suffix('s').ok_or_else(syntax_error)?, 1000),
-    };
-    let number: u64 = number.parse().map_err(|_| syntax_error())?;
-    let milliseconds =
-        number.checked_mul(unit_ms).filter(|total_ms| (1..=86_400_000).contains(total_ms));
-    milliseconds
-        .map(Duration::from_millis)
-        .ok_or_else(|| "the time must be between 1ms and 86400s".to_owned())
+    raft_ops::duration::parse_precise_duration(text)
+        .filter(|time| (1..=86_400_000).contains(&time.as_millis()))
+        .ok_or_else(|| format!("{text:?} isn't a time from 1ms to 1d, such as 20s or 500ms"))
 }
 
 pub(super) fn parse_faults(text: &str) -> Result<FaultList, String> {
@@ -123,7 +115,7 @@ mod tests {
             assert!(invalid.parse::<SeedRange>().is_err(), "{invalid}");
         }
         assert_eq!(parse_duration("20s"), Ok(Duration::from_secs(20)));
-        for invalid in ["20", "0s", "1h", "99999999s"] {
+        for invalid in ["20", "0s", "25h", "99999999s"] {
             assert!(parse_duration(invalid).is_err(), "{invalid}");
         }
         assert!(parse_faults("crashes,cuts").is_ok());
