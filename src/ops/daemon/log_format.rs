@@ -14,6 +14,8 @@ use log::kv::{self, Error, Key, Value, VisitSource, VisitValue};
 use raft_model::NodeId;
 use raft_model::events::LogEvent;
 use raft_wire::released_text::strip_os_error_codes;
+use serde::Serializer as _;
+use serde_json::Value as Json;
 
 use super::sentences::describe_event;
 
@@ -135,17 +137,17 @@ pub(super) fn write_json(
     let level = record.level().as_str().to_lowercase();
     let mut fields = vec![
         // The version of the JSON format.
-        ("v".to_owned(), FieldValue::Unquoted("1".to_owned())),
-        ("time".to_owned(), FieldValue::Text(time.to_string())),
-        ("level".to_owned(), FieldValue::Text(level)),
+        ("v".to_owned(), Json::from(1)),
+        ("time".to_owned(), time.to_string().into()),
+        ("level".to_owned(), level.into()),
     ];
     if let EventSource::Node { id, label } = source {
-        fields.push(("node".to_owned(), FieldValue::Unquoted(id.to_string())));
-        fields.push(("label".to_owned(), FieldValue::Text(label.clone())));
+        fields.push(("node".to_owned(), id.number().into()));
+        fields.push(("label".to_owned(), label.as_str().into()));
     }
-    fields.extend(event_fields.term.map(|term| ("term".to_owned(), term)));
-    fields.extend(event_fields.role.map(|role| ("role".to_owned(), role)));
-    fields.push(("event".to_owned(), FieldValue::Text(record.args().to_string())));
+    fields.extend(event_fields.term.map(|term| ("term".to_owned(), term.into_json())));
+    fields.extend(event_fields.role.map(|role| ("role".to_owned(), role.into_json())));
+    fields.push(("event".to_owned(), record.args().to_string().into()));
     for (mut key, value) in event_fields.extra {
         if key.starts_with(TEXT_FIELD_PREFIX) {
             continue;
@@ -154,13 +156,13 @@ pub(super) fn write_json(
         while fields.iter().any(|(existing, _)| *existing == key) {
             key.insert_str(0, DETAIL_PREFIX);
         }
-        fields.push((key, value));
+        fields.push((key, value.into_json()));
     }
-    for (index, (key, value)) in fields.iter().enumerate() {
-        let separator = if index == 0 { '{' } else { ',' };
-        write!(out, "{separator}{}:{value}", JsonString(key))?;
-    }
-    writeln!(out, "}}")
+    // A `serde_json::Map` would sort the keys.
+    let mut line = Vec::new();
+    serde_json::Serializer::new(&mut line).collect_map(fields)?;
+    // DEL is the only ASCII control character that JSON doesn't escape.
+    writeln!(out, "{}", String::from_utf8_lossy(&line).replace('\x7f', "\\u007f"))
 }
 
 /// Returns the line that reports `count` dropped lines.
@@ -213,7 +215,7 @@ impl EventFields {
         for (key, value) in &self.extra {
             let (key, text) = (key.as_str(), value.as_str());
             let is_noise = (key, text) == ("repeated", "0")
-                || matches!(value, FieldValue::Unquoted(text) if text == "null");
+                || matches!(value, FieldValue::Unquoted(_, Json::Null));
             if is_noise || covered.contains(&key) || key.starts_with(TEXT_FIELD_PREFIX) {
                 continue;
             }
@@ -242,26 +244,24 @@ impl<'kvs> VisitSource<'kvs> for EventFields {
     }
 }
 
-/// The value of a field. Its `Display` output is JSON.
+/// The value of a field.
 enum FieldValue {
-    /// A number, `true`, `false` or `null`: the same in text and in JSON.
-    Unquoted(String),
+    /// A number, `true`, `false` or `null`, as text and as JSON.
+    Unquoted(String, Json),
     /// Anything else.
     Text(String),
 }
 
 impl FieldValue {
     fn as_str(&self) -> &str {
-        let (FieldValue::Unquoted(text) | FieldValue::Text(text)) = self;
+        let (FieldValue::Unquoted(text, _) | FieldValue::Text(text)) = self;
         text
     }
-}
 
-impl Display for FieldValue {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn into_json(self) -> Json {
         match self {
-            FieldValue::Unquoted(text) => f.write_str(text),
-            FieldValue::Text(text) => JsonString(text).fmt(f),
+            FieldValue::Unquoted(_, json) => json,
+            FieldValue::Text(text) => text.into(),
         }
     }
 }
@@ -273,23 +273,23 @@ impl<'v> VisitValue<'v> for FieldValue {
     }
 
     fn visit_null(&mut self) -> Result<(), kv::Error> {
-        *self = FieldValue::Unquoted("null".to_owned());
+        *self = FieldValue::Unquoted("null".to_owned(), Json::Null);
         Ok(())
     }
 
     fn visit_u64(&mut self, value: u64) -> Result<(), kv::Error> {
-        *self = FieldValue::Unquoted(value.to_string());
+        *self = FieldValue::Unquoted(value.to_string(), value.into());
         Ok(())
     }
 
     fn visit_i64(&mut self, value: i64) -> Result<(), kv::Error> {
-        *self = FieldValue::Unquoted(value.to_string());
+        *self = FieldValue::Unquoted(value.to_string(), value.into());
         Ok(())
     }
 
     fn visit_f64(&mut self, value: f64) -> Result<(), kv::Error> {
         *self = if value.is_finite() {
-            FieldValue::Unquoted(value.to_string())
+            FieldValue::Unquoted(value.to_string(), value.into())
         } else {
             FieldValue::Text(value.to_string())
         };
@@ -297,7 +297,7 @@ impl<'v> VisitValue<'v> for FieldValue {
     }
 
     fn visit_bool(&mut self, value: bool) -> Result<(), kv::Error> {
-        *self = FieldValue::Unquoted(value.to_string());
+        *self = FieldValue::Unquoted(value.to_string(), value.into());
         Ok(())
     }
 }
@@ -328,27 +328,6 @@ impl Display for EscapeControl<'_> {
             }
         }
         Ok(())
-    }
-}
-
-/// Displays text as a JSON string.
-struct JsonString<'a>(&'a str);
-
-impl Display for JsonString<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_char('"')?;
-        for character in self.0.chars() {
-            match character {
-                '"' => f.write_str("\\\"")?,
-                '\\' => f.write_str("\\\\")?,
-                '\n' => f.write_str("\\n")?,
-                _ if character < ' ' || character == '\x7f' => {
-                    write!(f, "\\u{:04x}", u32::from(character))?;
-                }
-                _ => f.write_char(character)?,
-            }
-        }
-        f.write_char('"')
     }
 }
 
@@ -510,5 +489,6 @@ mod tests {
             r#"info  C - -         hello\rthere name="a\nb\u{1b}[2J""#,
         );
         assert_json("hello", &fields, r#""event":"hello","name":"a\nb\u001b[2J""#);
+        assert_json("\r\t\0\x7f", &[], r#""event":"\r\t\u0000\u007f""#);
     }
 }
