@@ -19,7 +19,8 @@ pub fn is_unsafe_char(ch: char) -> bool {
     }
 }
 
-/// Quotes bytes as one argument for a shell.
+/// Quotes bytes as one argument for a shell. shlex and shell-words would leave control characters
+/// unescaped, so the command couldn't be printed or pasted.
 #[must_use]
 pub fn shell_quote(bytes: &[u8]) -> String {
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"_-./:@%+=,".contains(byte);

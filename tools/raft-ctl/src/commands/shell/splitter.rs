@@ -1,5 +1,8 @@
 //! Splits commands into words, following the quoting and comment rules of a POSIX shell. Variables,
 //! globs and pipes aren't supported.
+//!
+//! shlex and shell-words can't tell where a command ends in a pipe or at the prompt. shlex also
+//! makes an empty argument of an indented continuation line, and shell-words needs UTF-8.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;

@@ -56,7 +56,9 @@ fn parse_output(json: &str) -> Option<(Credentials, Option<SystemTime>)> {
 }
 
 fn capture_output(command: &str, timeout: Duration) -> io::Result<String> {
-    let words = split_words(command).ok_or_else(|| io::Error::other("a quote isn't closed"))?;
+    // As in the AWS CLI, no shell runs the command; an image may have none.
+    let words = shlex::split(command)
+        .ok_or_else(|| io::Error::other("a quote isn't closed, or it ends with a backslash"))?;
     let (program, args) = words.split_first().ok_or(io::ErrorKind::NotFound)?;
     let mut child = Command::new(program)
         .args(args)
@@ -128,54 +130,15 @@ impl StderrTail {
     }
 }
 
-/// Splits a command at unquoted spaces. As in the AWS CLI, no shell runs it; an image may have none.
-pub(super) fn split_words(command: &str) -> Option<Vec<String>> {
-    let mut words = Vec::new();
-    let mut word: Option<String> = None;
-    let mut quote = None;
-    let mut chars = command.chars().peekable();
-    while let Some(ch) = chars.next() {
-        match (ch, quote) {
-            _ if quote == Some(ch) => quote = None,
-            ('"' | '\'', None) => {
-                quote = Some(ch);
-                word.get_or_insert_default();
-            }
-            (' ' | '\t', None) => words.extend(word.take()),
-            ('\\', None | Some('"')) => {
-                let escaped = chars.next_if(|next| quote.is_none() || matches!(next, '"' | '\\'));
-                word.get_or_insert_default().push(escaped.unwrap_or(ch));
-            }
-            _ => word.get_or_insert_default().push(ch),
-        }
-    }
-    words.extend(word);
-    quote.is_none().then_some(words)
-}
-
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
     use super::*;
-
-    proptest! {
-        #[test]
-        fn quoted_words_round_trip(words in prop::collection::vec(r#"[a\u{e9} \t'"\\]{0,8}"#, 0..5)) {
-            let single = |word: &String| format!("'{}' ", word.replace('\'', r"'\''"));
-            let double = |word: &String| format!("\"{}\"\t", word.replace('\\', r"\\").replace('"', "\\\""));
-            for quote in [single, double] {
-                let command: String = words.iter().map(quote).collect();
-                prop_assert_eq!(split_words(&command), Some(words.clone()));
-            }
-        }
-    }
 
     #[test]
     fn command_is_split_with_quotes_and_escapes() {
-        let words = split_words(r#""/a b/c"  '' d\ e "\"\n" '$F\'"#).unwrap();
-        assert_eq!(words, ["/a b/c", "", "d e", "\"\\n", "$F\\"]);
-        assert_eq!(split_words("a 'b"), None);
+        let command = r#"printf [%s] "/a b/c"  '' d\ e "\"\n" '$F\' $G"#;
+        assert_eq!(capture_output(command, TIMEOUT).unwrap(), r#"[/a b/c][][d e]["\n][$F\][$G]"#);
+        assert!(run("a 'b").unwrap_err().contains("a quote isn't closed"));
     }
 
     #[test]

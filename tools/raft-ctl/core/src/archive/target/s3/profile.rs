@@ -6,7 +6,6 @@ use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::path::PathBuf;
 
-use super::credential_process::split_words;
 use super::settings::EnvLookup;
 
 const DEFAULT_PROFILE: &str = "default";
@@ -124,7 +123,7 @@ fn expand_home(path: &str, get_env: EnvLookup<'_>) -> Option<PathBuf> {
 /// Whether `header` is `KIND NAME`. The name may be quoted.
 fn is_header(header: &str, kind: &str, name: &str) -> bool {
     header.strip_prefix(kind).is_some_and(|rest| rest.starts_with(' ') && rest.trim() == name)
-        || split_words(header).is_some_and(|words| words == [kind, name])
+        || shlex::split(header).is_some_and(|words| words == [kind, name])
 }
 
 /// Returns the nonempty settings of the matching sections, or `None` if there is no such section.
