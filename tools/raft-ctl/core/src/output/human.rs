@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
+use bytesize::ByteSize;
 use raft_model::quoting::is_unsafe_char;
+use textwrap::core::Word;
+use textwrap::wrap_algorithms::wrap_first_fit;
+use textwrap::{Options, WordSeparator, WordSplitter};
 use unicode_width::UnicodeWidthStr;
 
 use crate::archive::WallTime;
@@ -27,21 +31,11 @@ pub fn pluralize(number: u64, singular: &str, plural: &str) -> String {
 
 /// Formats a size: `512 B`, `16.0 MiB`.
 pub fn format_bytes(size: u64) -> String {
-    let mut scaled = size as f64;
-    if size < 1024 {
-        return format!("{size} B");
-    }
-    for unit in ["KiB", "MiB", "GiB", "TiB"] {
-        scaled /= 1024.0;
-        // A larger value would be rounded to "1000.0".
-        if scaled < 999.95 {
-            return format!("{scaled:.1} {unit}");
-        }
-    }
-    format!("{:.1} PiB", scaled / 1024.0)
+    ByteSize(size).to_string()
 }
 
-/// Formats a duration with about three significant digits: `180 us`, `6.0 s`, `3d 4h`.
+/// Formats a duration with about three significant digits: `180 us`, `6.0 s`, `3d 4h`. The manual
+/// shows this form, and humantime can't round.
 pub fn format_duration(duration: Duration) -> String {
     let seconds = duration.as_secs_f64();
     let whole_secs = duration.as_secs();
@@ -70,51 +64,33 @@ pub fn format_elapsed(elapsed: Duration) -> String {
 /// Joins `parts` with two spaces, and wraps between parts at `width` columns. Styles have zero
 /// width.
 pub fn wrap_parts(parts: &[String], width: usize) -> Vec<String> {
-    let mut lines: Vec<String> = Vec::new();
-    let mut line_width = 0;
-    for part in parts {
-        let part_width = display_width(part);
-        match lines.last_mut() {
-            Some(line) if line_width + 2 + part_width <= width => {
-                line.push_str("  ");
-                line.push_str(part);
-                line_width += 2 + part_width;
-            }
-            _ => {
-                lines.push(part.clone());
-                line_width = part_width;
-            }
-        }
-    }
-    lines
+    let words =
+        Vec::from_iter(parts.iter().map(|part| Word { whitespace: "  ", ..Word::from(part) }));
+    let lines = wrap_first_fit(&words, &[width as f64]).into_iter().filter(|line| !line.is_empty());
+    lines.map(|line| Vec::from_iter(line.iter().map(|part| part.word)).join("  ")).collect()
 }
 
-/// Wraps text at `width` columns, and indents continuation lines by `indent`. Words are never
-/// split.
+/// Wraps each line of `text` at `width` columns, and indents continuation lines by `indent`. Words
+/// are never split.
 pub fn wrap_text(text: &str, indent: usize, width: usize) -> String {
-    let mut wrapped = String::new();
-    let mut line_width = 0;
-    // A command in backticks counts as one word. Pasted with a line break, it would run without its
-    // last arguments.
+    let indent = " ".repeat(indent);
+    let options = Options::new(width)
+        .subsequent_indent(&indent)
+        .word_separator(WordSeparator::Custom(find_words))
+        .word_splitter(WordSplitter::NoHyphenation)
+        .break_words(false);
+    Vec::from_iter(text.split('\n').map(|line| textwrap::fill(line, &options))).join("\n")
+}
+
+/// A command in backticks counts as one word. Pasted with a line break, it would run without its
+/// last arguments.
+fn find_words(line: &str) -> Box<dyn Iterator<Item = Word<'_>> + '_> {
     let mut is_in_command = false;
     let is_word_boundary = move |ch| {
         is_in_command ^= ch == '`';
         ch == ' ' && !is_in_command
     };
-    for (index, word) in text.split(is_word_boundary).enumerate() {
-        let word_width = display_width(word);
-        if line_width > 0 && line_width + 1 + word_width > width {
-            wrapped.push('\n');
-            wrapped.extend(std::iter::repeat_n(' ', indent));
-            line_width = indent;
-        } else if index > 0 {
-            wrapped.push(' ');
-            line_width += 1;
-        }
-        wrapped.push_str(word);
-        line_width += word_width;
-    }
-    wrapped
+    Box::new(line.split_inclusive(is_word_boundary).map(Word::from))
 }
 
 /// Formats how long ago something happened: `2h ago`.
@@ -202,7 +178,6 @@ impl DecodedChar {
     /// of times, so it avoids `format!`.
     #[inline]
     fn push_escaped(self, text: &mut String) {
-        const HEX_DIGITS: &[u8; 16] = b"0123456789abcdef";
         match self {
             DecodedChar::Valid(ch)
                 if matches!(ch, '"' | '\\' | '\n' | '\t') || is_unsafe_char(ch) =>
@@ -210,11 +185,7 @@ impl DecodedChar {
                 text.extend(ch.escape_default());
             }
             DecodedChar::Valid(ch) => text.push(ch),
-            DecodedChar::Invalid(byte) => {
-                text.push_str("\\x");
-                text.push(HEX_DIGITS[usize::from(byte >> 4)].into());
-                text.push(HEX_DIGITS[usize::from(byte & 0xf)].into());
-            }
+            DecodedChar::Invalid(byte) => text.extend(byte.escape_ascii().map(char::from)),
         }
     }
 }
@@ -241,7 +212,7 @@ mod tests {
         assert_eq!(format_bytes(0), "0 B");
         assert_eq!(format_bytes(1023), "1023 B");
         assert_eq!(format_bytes(16 << 20), "16.0 MiB");
-        assert_eq!(format_bytes(u64::MAX), "16384.0 PiB");
+        assert_eq!(format_bytes(u64::MAX), "16.0 EiB");
         assert_eq!(format_duration(Duration::from_micros(180)), "180 us");
         assert_eq!(format_duration(Duration::from_micros(1800)), "1.80 ms");
         assert_eq!(format_duration(Duration::from_millis(25)), "25.0 ms");
@@ -270,6 +241,7 @@ mod tests {
         assert_eq!(wrap_text("one two three four", 2, 9), "one two\n  three\n  four");
         assert_eq!(wrap_text("unbreakably long", 2, 5), "unbreakably\n  long");
         assert_eq!(wrap_text("  two  blanks", 2, 80), "  two  blanks");
+        assert_eq!(wrap_text("one two\nsix ten all", 2, 8), "one two\nsix ten\n  all");
     }
 
     #[test]
