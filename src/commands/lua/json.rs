@@ -4,6 +4,7 @@
 mod settings;
 
 use std::cell::Cell;
+use std::io::Write;
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -198,15 +199,7 @@ impl JsonEncoder<'_> {
                 FORM_FEED => self.out.extend_from_slice(b"\\f"),
                 // The other control characters.
                 0..b' ' | DELETE => {
-                    let hex_digit = |value: u8| b"0123456789abcdef"[usize::from(value)];
-                    self.out.extend([
-                        b'\\',
-                        b'u',
-                        b'0',
-                        b'0',
-                        hex_digit(byte >> 4),
-                        hex_digit(byte & 15),
-                    ]);
+                    write!(self.out, "\\u{byte:04x}").expect("writing to a Vec can't fail");
                 }
                 _ => self.out.push(byte),
             }

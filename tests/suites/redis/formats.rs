@@ -16,9 +16,8 @@ use raft_state::kv::{
 const STATE_VECTORS: &str = include_str!("../../data/state-vectors.md");
 
 fn decode_hex(digits: &str) -> Bytes {
-    let pairs = digits.split_whitespace().flat_map(|word| word.as_bytes().chunks(2));
-    let parse_byte = |pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok();
-    pairs.map(parse_byte).collect::<Option<_>>().expect("invalid hex digits")
+    let digits = String::from_iter(digits.split_whitespace());
+    data_encoding::HEXLOWER.decode(digits.as_bytes()).expect("invalid hex digits").into()
 }
 
 fn vector(name: &str) -> Bytes {

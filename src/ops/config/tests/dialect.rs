@@ -119,11 +119,7 @@ for number in range(int(sys.argv[2])):
 "#;
 
 fn decode_hex(hex: &str) -> String {
-    let bytes = (0..hex.len())
-        .step_by(2)
-        .map(|offset| u8::from_str_radix(&hex[offset..offset + 2], 16).unwrap())
-        .collect();
-    String::from_utf8(bytes).unwrap()
+    String::from_utf8(data_encoding::HEXLOWER.decode(hex.as_bytes()).unwrap()).unwrap()
 }
 
 /// Parses each file with Python. The result is `None` for a file that Python rejects.

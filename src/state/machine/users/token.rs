@@ -27,7 +27,8 @@ impl TokenHash {
     /// Identifies the token in listings: the first 8 hexadecimal digits of the hash.
     #[must_use]
     pub fn id(&self) -> String {
-        self.0[..4].iter().map(|byte| format!("{byte:02x}")).collect()
+        let [a, b, c, d, ..] = self.0;
+        format!("{:08x}", u32::from_be_bytes([a, b, c, d]))
     }
 }
 

@@ -212,7 +212,7 @@ fn fetch_previous_permissions(context: &Context) -> Result<Option<Permissions>, 
 
 fn add_token(user: &str, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let random_bytes: [u8; TOKEN_BYTES] = rand::random();
-    let secret: String = random_bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    let secret = data_encoding::HEXLOWER.encode(&random_bytes);
     // The cluster gets only the hash. The token itself is printed once, below.
     let token_hash = TokenHash::from_token(secret.as_bytes());
     let change = PermissionChange::AddToken { user, token: token_hash };

@@ -1,5 +1,7 @@
 //! Parses the escape sequences that are used to print keys and values.
 
+use data_encoding::HEXLOWER_PERMISSIVE;
+
 /// The hint for a text with an invalid escape.
 pub const ESCAPES_HINT: &str =
     "write \\\\ for a backslash, \\xff for a byte and \\u{202e} for a character";
@@ -29,7 +31,7 @@ pub fn unquote(text: &str) -> Option<(Vec<u8>, usize)> {
 fn decode_next<'a>(text: &'a str, bytes: &mut Vec<u8>) -> Option<&'a str> {
     if let Some(rest) = text.strip_prefix("\\x") {
         let (digits, rest) = rest.split_at_checked(2)?;
-        bytes.push(u8::from_str_radix(digits, 16).ok()?);
+        bytes.extend(HEXLOWER_PERMISSIVE.decode(digits.as_bytes()).ok()?);
         return Some(rest);
     }
     let (ch, rest) = match split_first_char(text)? {

@@ -2,11 +2,11 @@
 //! status.
 
 use std::any::TypeId;
-use std::fmt::Write;
 
 use bytes::{Buf, Bytes};
 use hyper::HeaderMap;
 use hyper::header::{HeaderName, HeaderValue};
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use prost::Message;
 use raft_commands::etcd::error::{Code, EtcdError, REQUEST_TOO_LARGE, TOO_MANY_OPS};
 use raft_commands::etcd::messages::TxnRequest;
@@ -19,6 +19,9 @@ pub(super) const CONTENT_TYPE: &str = "application/grpc";
 /// The prefix is a one-byte compression flag followed by the message length as a big-endian `u32`.
 const PREFIX_BYTES: usize = 5;
 const UNCOMPRESSED: u8 = 0;
+
+/// gRPC allows only printable ASCII in `grpc-message`, and escapes all else as in a URL.
+const ESCAPED_IN_MESSAGE: &AsciiSet = &CONTROLS.add(b'%');
 
 /// The length of the first message with its prefix, if all of it has arrived.
 pub(super) fn first_message_len(bytes: &[u8]) -> Result<Option<usize>, EtcdError> {
@@ -76,22 +79,11 @@ pub(super) fn status_trailers(error: Option<&EtcdError>) -> HeaderMap {
     let code = error.map_or(ok, |error| (error.code as i32).into());
     trailers.insert(const { HeaderName::from_static("grpc-status") }, code);
     if let Some(error) = error {
-        let message = percent_encode(&error.message)
+        let message = utf8_percent_encode(&error.message, ESCAPED_IN_MESSAGE)
+            .to_string()
             .try_into()
             .expect("percent-encoded text is printable ASCII");
         trailers.insert("grpc-message", message);
     }
     trailers
-}
-
-/// gRPC allows only printable ASCII in `grpc-message`, and escapes all else as in a URL.
-fn percent_encode(text: &str) -> String {
-    let mut encoded = String::new();
-    for byte in text.bytes() {
-        match byte {
-            b' '..=b'~' if byte != b'%' => encoded.push(byte.into()),
-            _ => write!(encoded, "%{byte:02X}").expect("writing to a String can't fail"),
-        }
-    }
-    encoded
 }

@@ -1,6 +1,8 @@
 //! Parses inline requests, as a person types them: arguments on one line, with shell-like quoting.
+//! The rules are those of Redis, which no library for shell words follows.
 
 use bytes::Bytes;
+use data_encoding::HEXLOWER_PERMISSIVE;
 
 /// Splits a line into arguments. Returns `None` if a quote isn't closed, or if anything but
 /// whitespace directly follows a closing quote.
@@ -45,8 +47,11 @@ fn parse_quoted<'a>(quote: u8, mut rest: &'a [u8], arg: &mut Vec<u8>) -> Option<
             [] => return None,
             [byte, tail @ ..] if *byte == quote => return Some(tail),
             [b'\\', b'\'', tail @ ..] if quote == b'\'' => (b'\'', tail),
-            [b'\\', b'x', high, low, tail @ ..] if quote == b'"' && is_hex_pair([*high, *low]) => {
-                (hex_value(*high) << 4 | hex_value(*low), tail)
+            [b'\\', b'x', high, low, tail @ ..] if quote == b'"' => {
+                match HEXLOWER_PERMISSIVE.decode(&[*high, *low]).as_deref() {
+                    Ok(&[byte]) => (byte, tail),
+                    _ => (b'x', &rest[2..]),
+                }
             }
             [b'\\', escaped, tail @ ..] if quote == b'"' => (unescape(*escaped), tail),
             [byte, tail @ ..] => (*byte, tail),
@@ -54,14 +59,6 @@ fn parse_quoted<'a>(quote: u8, mut rest: &'a [u8], arg: &mut Vec<u8>) -> Option<
         arg.push(byte);
         rest = tail;
     }
-}
-
-fn is_hex_pair(digits: [u8; 2]) -> bool {
-    digits.iter().all(u8::is_ascii_hexdigit)
-}
-
-fn hex_value(digit: u8) -> u8 {
-    char::from(digit).to_digit(16).unwrap_or(0) as u8
 }
 
 const fn unescape(byte: u8) -> u8 {

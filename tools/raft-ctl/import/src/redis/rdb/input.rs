@@ -213,9 +213,9 @@ impl<R: Read + Seek> RdbInput<R> {
                     return self.skip_oversized(stored_length, length);
                 }
                 let compressed = self.read_bytes(stored_length)?;
-                match decompress_lzf(&compressed, length as usize) {
-                    Some(string) => Ok(string.into()),
-                    None => Err(self.corruption_error("a compressed string is malformed")),
+                match lzf::decompress(&compressed, length as usize) {
+                    Ok(string) if string.len() as u64 == length => Ok(string.into()),
+                    _ => Err(self.corruption_error("a compressed string is malformed")),
                 }
             }
         }
@@ -236,45 +236,4 @@ impl<R: Read + Seek> RdbInput<R> {
         self.skip_bytes(stored_length)?;
         Ok(Bytes::new())
     }
-}
-
-/// Decompresses LZF data. Returns `None` unless the output is exactly `length` bytes long.
-///
-/// The data is a series of instructions. Each appends bytes to the output:
-///
-/// ```text
-/// 000nnnnn                     the next n + 1 bytes of the input
-/// nnnddddd dddddddd            n + 2 bytes of the output, from d + 1 bytes before its end
-/// 111ddddd nnnnnnnn dddddddd   the same with n + 9 bytes
-/// ```
-fn decompress_lzf(mut input: &[u8], length: usize) -> Option<Vec<u8>> {
-    const LITERAL: usize = 0b000;
-    const LONG_COPY: usize = 0b111;
-    const MIN_COPY_BYTES: usize = 2;
-
-    let next_byte = |input: &mut &[u8]| input.split_off_first().map(|byte| usize::from(*byte));
-    let mut output = Vec::with_capacity(length);
-    while let Some(control) = next_byte(&mut input) {
-        if output.len() > length {
-            return None;
-        }
-        let high_bits = control >> 5;
-        let low_bits = control & 0b1_1111;
-        if high_bits == LITERAL {
-            let literal = input.split_off(..low_bits + 1)?;
-            output.extend(literal);
-            continue;
-        }
-        let mut copy_len = MIN_COPY_BYTES + high_bits;
-        if high_bits == LONG_COPY {
-            copy_len += next_byte(&mut input)?;
-        }
-        let distance = (low_bits << 8) + next_byte(&mut input)? + 1;
-        let start = output.len().checked_sub(distance)?;
-        // Byte by byte, because the copy may include bytes that it has appended itself.
-        for index in start..start + copy_len {
-            output.push(output[index]);
-        }
-    }
-    (output.len() == length).then_some(output)
 }
