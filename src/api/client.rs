@@ -62,3 +62,9 @@ pub use raft_client::{
 #[cfg(feature = "history")]
 #[doc(inline)]
 pub use raft_client::{KeyChange, KeyHistory, ValueAt};
+// The examples in `rules` import these from here.
+#[doc(inline)]
+pub use raft_client::rules::{
+    Call, CallAction, CallEvent, Channel, ChannelEvent, ClientRequest, HandshakeOptions,
+    LeaderFinder, Sequencer, Session,
+};
