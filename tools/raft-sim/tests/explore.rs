@@ -70,9 +70,10 @@ fn run_of_entries_is_one_step_and_counts_each_entry_towards_the_limit() {
         let scope = Scope { max_entries, ..Scope::with_setup(&setup.join("\n\n")) };
         explore(&scope, &UNLIMITED).unwrap().reached_states
     };
-    // With one entry: no entry, a pending one, and a durable one. With two, also: both durable,
-    // only the first durable, both pending in two writes, and both pending in one write.
-    assert_eq!([1, 2].map(count_states), [3, 7]);
+    // The limit 1 allows no entry, a pending one, or a durable one. Of two entries that were
+    // appended singly, 0, 1 or 2 are durable. A run is one write and one message in flight, and of
+    // its entries 0 or 2 are durable.
+    assert_eq!([1, 2].map(count_states), [3, 3 + 3 + 2]);
 }
 
 #[test]
