@@ -6,8 +6,7 @@
 //! when, never who gets a vote, so safety doesn't depend on it.
 //!
 //! 1. A follower with a backlog *declines* leadership: it sends its leader a vote rejection before
-//!    each heartbeat response, and in response to `TimeoutNow`. Leaders running earlier versions
-//!    ignore the rejection.
+//!    each heartbeat response, and in response to `TimeoutNow`.
 //! 2. When it loses its leader, it defers its campaign by a random election timeout.
 //! 3. It may still be elected, for example because it has the most up-to-date log. It then *hands
 //!    off*: it transfers leadership as soon as a voter that doesn't decline has the entire log.
@@ -148,8 +147,7 @@ impl Raft {
         if leader_state.transfer.is_some() {
             return;
         }
-        // Choose targets round-robin, since a voter running an earlier version may fail to take
-        // over without declining.
+        // Choose targets round-robin, since a voter may fail to take over without declining.
         let was_tried = |member: Member| Some(member) <= leader_state.last_handoff_target;
         let last_index = self.log.last_index();
         let caught_up_peers =

@@ -158,7 +158,7 @@ impl Raft {
         self.tally_votes();
         // With a majority, this node has just become a candidate. Otherwise it retries once, since
         // a voter that rejected it may have detected the failure by now. A voter that doesn't
-        // campaign, or runs an earlier version, sends no request that would reveal this.
+        // campaign sends no request that would reveal this.
         if self.failover_round().is_some() {
             self.broadcast_request_vote();
         }

@@ -21,7 +21,7 @@ use raft_model::{
 };
 use raft_ops::config::Address;
 use raft_state::machine::settings::Settings;
-use raft_wire::released_text::NOT_REACHED_YET;
+use raft_wire::cause_text::NOT_REACHED_YET;
 use raft_wire::{HelloRejection, MissingNode};
 
 /// With `--form`, how long the set of connected nodes must be stable before a quorum bootstraps the

@@ -279,7 +279,7 @@ impl MessageSummary {
             Ok(AdminRequest::Clients) => "clients",
             Ok(AdminRequest::CheckPermission(_)) => "permits",
             Ok(AdminRequest::AuditReport(_)) => "report",
-            Ok(AdminRequest::Archive { .. } | AdminRequest::ArchiverReport(_)) => "archive",
+            Ok(AdminRequest::Archive | AdminRequest::ArchiverReport(_)) => "archive",
             Ok(AdminRequest::ObservedAddresses) => "sightings",
             Ok(AdminRequest::PeerState) => "peer_state",
             Ok(AdminRequest::DataAge) => "data_age",

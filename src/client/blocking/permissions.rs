@@ -47,8 +47,7 @@ impl Client {
     }
 
     /// A dry run of the permission checks for `intents`. Fails as the first denied request would,
-    /// but has no effect and logs no event. If permissions are enabled, this requires a node of
-    /// version 0.8.
+    /// but has no effect and logs no event.
     #[doc(hidden)]
     pub fn check_permissions(&mut self, intents: Vec<IntendedAction>) -> Result<(), ClientError> {
         // This read shows whether permissions are enabled. It also ensures that the node has

@@ -8,7 +8,7 @@ use std::time::Duration;
 use raft_model::{DecodeError, Index, LogId, LogTime};
 use raft_net::LOOKUP_FAILED;
 use raft_state::kv::{CommandRejection, MAX_COMMAND_BYTES, MAX_SESSION_NAME_BYTES, Response};
-use raft_wire::released_text::reports_suspected_crash;
+use raft_wire::cause_text::reports_suspected_crash;
 use raft_wire::{HelloRejection, RejectionCause, RejectionCode, ReplyBody};
 
 use crate::Endpoint;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use raft_model::{Index, Term, Time};
 use raft_state::kv::{CommandRejection, Response};
-use raft_wire::released_text::SUSPECTED_CRASH_PREFIX;
+use raft_wire::cause_text::SUSPECTED_CRASH_PREFIX;
 use raft_wire::{HelloRejection, LeaderHint, RejectionCode, ReplyBody};
 
 use super::ClientRequest;

@@ -2,7 +2,7 @@
 //!
 //! The error kind can't be sent separately from the string: a script can return any string,
 //! sessions cache it for retries, and clients act on its first word no matter who produced it.
-//! This module is therefore the one exception to the rule that only `raft_wire::released_text`
+//! This module is therefore the one exception to the rule that only `raft_wire::cause_text`
 //! searches messages for a cause.
 
 use std::fmt::Display;

@@ -13,7 +13,7 @@ use log::Record;
 use log::kv::{self, Error, Key, Value, VisitSource, VisitValue};
 use raft_model::NodeId;
 use raft_model::events::LogEvent;
-use raft_wire::released_text::strip_os_error_codes;
+use raft_wire::cause_text::strip_os_error_codes;
 use serde::Serializer as _;
 use serde_json::Value as Json;
 

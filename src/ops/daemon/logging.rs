@@ -13,7 +13,7 @@ use std::thread;
 use env_logger::{Builder, Target, WriteStyle};
 use log::{Level, LevelFilter};
 use raft_model::events::{LogEvent, log_event};
-use raft_wire::released_text::strip_os_error_codes;
+use raft_wire::cause_text::strip_os_error_codes;
 
 use super::filter::LogFilter;
 use super::line_queue::LineQueue;

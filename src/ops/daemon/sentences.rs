@@ -4,7 +4,7 @@
 //! `raft-ctl events` can also print them for the recorded events of any release.
 
 use raft_model::events::LogEvent;
-use raft_wire::released_text::split_node_ids;
+use raft_wire::cause_text::split_node_ids;
 
 use super::readable::{format_nodes, format_seconds};
 

@@ -2,7 +2,7 @@
 
 use raft_model::{Boot, Index, NodeId, Term};
 use raft_wire::KnownProgress;
-use raft_wire::released_text::LOST_STATE_MARKER;
+use raft_wire::cause_text::LOST_STATE_MARKER;
 
 /// Describes the state lost by a member that is in `term` and whose log ends at `last_index`.
 /// `known` is what leaders have seen the member acknowledge. Always returns `None` for an intact

@@ -34,7 +34,7 @@ use raft_model::{Member, NodeId, Term, Time};
 use raft_ops::config::Config;
 use raft_ops::daemon::{RECORDER_TARGET, format_nodes};
 use raft_wire::MissingNode;
-use raft_wire::released_text::format_members;
+use raft_wire::cause_text::format_members;
 
 use self::rate_limit::{EventRateLimiter, REPEAT_INTERVAL};
 use crate::driver::{NodeEvent, Overload};

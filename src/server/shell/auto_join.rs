@@ -5,7 +5,7 @@
 
 use raft_model::Member;
 use raft_ops::config::Address;
-use raft_wire::released_text::JOIN_PENDING_MARKER;
+use raft_wire::cause_text::JOIN_PENDING_MARKER;
 use raft_wire::{HelloRejection, JoinRequest, PeerInfo};
 
 use super::Server;

@@ -18,7 +18,7 @@ use raft_model::{
     MemberInfo,
 };
 use raft_state::machine::custom::describe_machine;
-use raft_wire::released_text::{format_inbound_rejection, format_outbound_rejection};
+use raft_wire::cause_text::{format_inbound_rejection, format_outbound_rejection};
 use raft_wire::{
     ConnectionKind, Hello, HelloRejection, HelloReply, HelloResult, HelloTags, IdentityTags,
     PeerInfo,

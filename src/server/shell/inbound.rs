@@ -14,7 +14,7 @@ use raft_model::events::CloseReason;
 use raft_model::{Index, Member, Message, MessageBody, StartNumber};
 use raft_net::tls::TlsError;
 use raft_state::machine::checkpoint::CheckpointReport;
-use raft_wire::released_text::GOODBYE_PREFIX;
+use raft_wire::cause_text::GOODBYE_PREFIX;
 use raft_wire::{
     AdminRequest, DecodedFrame, FillStopReason, ForeignProtocol, MessageSummary, Request,
     RequestBody, WireError, encode_goodbye,

@@ -72,8 +72,7 @@ crate::messages! {
         11 lists_leases: bool [bool],
         /// The gate's [`TxnLimit`], or 0 for the default.
         12 max_txn_ops: u32 [uint32],
-        /// Whether this delete continues a partial one, and so needn't be atomic. Older nodes
-        /// ignore this field.
+        /// Whether this delete continues a partial one, and so needn't be atomic.
         13 is_continuation: bool [bool],
     }
 

@@ -219,8 +219,7 @@ pub enum FileWork {
         retain_after: Index,
         /// `retain_after` is honoured only while the log fits in this many bytes.
         max_bytes: u64,
-        /// Removed segments are kept for reuse up to this total size. Releases up to 0.12 can't
-        /// read a reused segment, so this must be 0 while the node may still be downgraded.
+        /// Removed segments are kept for reuse up to this total size.
         reuse_bytes: u64,
     },
     /// Measure the available disk space. If it is short, remove a file that is kept for reuse.

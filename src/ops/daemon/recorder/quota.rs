@@ -4,7 +4,7 @@
 //! events of the same class. The recorder calls [`trim_to_quota`] when its file is full.
 
 use raft_model::events::LogEvent;
-use raft_wire::released_text::is_inbound_rejection;
+use raft_wire::cause_text::is_inbound_rejection;
 
 /// A class of events with its own quota.
 #[derive(Clone, Copy, PartialEq, Eq)]

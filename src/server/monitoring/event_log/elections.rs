@@ -6,7 +6,7 @@ use raft_consensus::{Event, VoterCount};
 use raft_model::Time;
 use raft_model::events::{LogEvent, log_event};
 use raft_ops::daemon::TEXT_ONLY_TARGET;
-use raft_wire::released_text::format_node_ids;
+use raft_wire::cause_text::format_node_ids;
 
 use super::{EventLogger, REPEAT_INTERVAL};
 

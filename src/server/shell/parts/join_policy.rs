@@ -7,7 +7,6 @@ use raft_model::{Bootstrap, MAX_MEMBERS, Member, NodeId};
 use raft_ops::config::{Address, Config, NodeConfig, Role, StorageClass};
 use raft_state::machine::custom::put_machine_name;
 use raft_state::machine::settings::Settings;
-use raft_wire::released_text::correct_rejection_advice;
 use raft_wire::{HelloRejection, IdentityTags, JoinRequest};
 
 use super::phase::NodePhase;
@@ -225,7 +224,6 @@ fn build_bootstrap_plan(
 }
 
 pub(crate) fn rejection_exit(peer: NodeId, text: &str) -> ExitReason {
-    let text = correct_rejection_advice(text);
     ExitReason::Rejected(format!(
         "node {peer} rejected this node: {text}. Nothing was changed here"
     ))

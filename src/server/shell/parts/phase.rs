@@ -7,7 +7,7 @@ use raft_model::{
     Time,
 };
 use raft_state::machine::users::TokenHash;
-use raft_wire::released_text::strip_os_error_codes;
+use raft_wire::cause_text::strip_os_error_codes;
 use raft_wire::{HealthReason, MissingNode, PeerInfo};
 
 use crate::bootstrap::{BootstrapCandidate, Bootstrapper};

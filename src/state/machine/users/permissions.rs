@@ -109,7 +109,7 @@ impl Permissions {
         Ok(updated)
     }
 
-    /// Returns a copy without privileges, for clients older than version 0.8, which can't decode
+    /// Returns a copy without privileges, for clients below feature level 9, which can't decode
     /// them.
     #[doc(hidden)]
     pub fn without_privileges(&self) -> Permissions {

@@ -87,7 +87,7 @@ impl Role {
         self
     }
 
-    /// Grants a privilege. A cluster rejects such a role until all members run version 0.8.
+    /// Grants a privilege.
     pub const fn grant(&mut self, privilege: Privilege) -> &mut Role {
         self.privileges |= privilege as u8;
         self

@@ -13,7 +13,7 @@ use raft_model::{Configuration, Member, MemberRole, NodeId};
 use raft_ops::config::describe_unlisted_members;
 use raft_ops::daemon::format_nodes;
 use raft_state::kv::CommandRejection;
-use raft_wire::released_text::{reports_unreachable, strip_os_error_codes};
+use raft_wire::cause_text::{reports_unreachable, strip_os_error_codes};
 use raft_wire::{HelloRejection, RejectionCause, RejectionCode, StatusReply, StatusRole};
 
 use crate::codes::ErrorCode;

@@ -132,8 +132,7 @@ impl RecordValidator<'_> {
             .transaction()
             .expect("a single action is within the transaction limits");
         // Try the client's `check_permissions` query first: unlike a rejected request, it logs no
-        // event on the node. Nodes before version 0.8 don't support it, so only a denial is
-        // conclusive. Any other result is confirmed by the real requests below.
+        // event on the node. Any other result than a denial is confirmed by the real requests below.
         let intent = dry_run::to_write_intent(&Command::Transact { session: None, transaction });
         let result = self.context.client().check_permissions(vec![intent]);
         if result.as_ref().is_err_and(ClientError::is_permission_denied) {

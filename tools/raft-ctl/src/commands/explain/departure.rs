@@ -2,7 +2,7 @@
 
 use raft_model::MemberRole;
 use raft_model::events::{CloseReason, GoodbyeReason, LogEvent};
-use raft_wire::released_text::{DisconnectCause, parse_members};
+use raft_wire::cause_text::{DisconnectCause, parse_members};
 
 use super::cause::{Cause, CauseCode};
 use super::formatting::format_leader;

@@ -1,7 +1,7 @@
 //! Corrects error messages about file descriptor exhaustion, which earlier node versions blame on
 //! the disk.
 
-use raft_wire::released_text::up_to_os_error;
+use raft_wire::cause_text::up_to_os_error;
 
 /// The Linux error numbers `EMFILE` and `ENFILE`, each with the limit that was reached.
 const FD_LIMIT_ERRORS: [(i32, &str); 2] = [

@@ -11,7 +11,7 @@
 
 use raft_model::events::LogEvent;
 use raft_wire::HelloRejection;
-use raft_wire::released_text::{is_rejection_with, reports_lost_state, reports_pending_join};
+use raft_wire::cause_text::{is_rejection_with, reports_lost_state, reports_pending_join};
 
 use super::cause::{Cause, CauseCode};
 use super::condition::NodeCondition;

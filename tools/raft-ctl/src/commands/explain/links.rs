@@ -3,7 +3,7 @@
 //! milliseconds.
 
 use raft_model::events::{CloseReason, LogEvent};
-use raft_wire::released_text::DisconnectCause;
+use raft_wire::cause_text::DisconnectCause;
 
 use super::formatting::format_time_of_day;
 use super::time_span::{ONGOING, TimeSpan};

@@ -10,7 +10,7 @@
 //! last, since no event can prove that it was at fault.
 
 use raft_model::events::LogEvent;
-use raft_wire::released_text::split_node_ids;
+use raft_wire::cause_text::split_node_ids;
 
 use super::cause::{Cause, CauseCode};
 use super::condition::{NodeCondition, describe_conditions};

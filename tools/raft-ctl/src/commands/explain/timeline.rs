@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use raft_model::MemberRole;
 use raft_model::events::{LogEvent, RoleChangeReason};
-use raft_wire::released_text::parse_members;
+use raft_wire::cause_text::parse_members;
 use serde_json::Value;
 
 use super::clock_skew;

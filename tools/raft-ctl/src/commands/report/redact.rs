@@ -8,7 +8,7 @@ use std::path::Path;
 use raft_ctl_core::error::CliError;
 use raft_model::events::LogEvent;
 use raft_ops::daemon::exit::BUG;
-use raft_wire::released_text::{is_segment_error, panic_location};
+use raft_wire::cause_text::{is_segment_error, panic_location};
 use serde_json::Value;
 
 use super::secrets;

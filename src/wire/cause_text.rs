@@ -135,13 +135,6 @@ pub fn reports_pending_join(rejection: &str) -> bool {
     rejection.contains(JOIN_PENDING_MARKER)
 }
 
-/// Corrects the advice in a rejection from a release up to 0.11. The directory that it says to
-/// empty may hold lost writes.
-#[must_use]
-pub fn correct_rejection_advice(rejection: &str) -> String {
-    rejection.replace("empty its data directory", "move its data directory aside,")
-}
-
 /// Whether a client's error message says that its request may have crashed a node.
 #[must_use]
 pub fn reports_suspected_crash(message: &str) -> bool {
