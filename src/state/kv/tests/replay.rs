@@ -34,7 +34,8 @@ fn open_recording(name: &str) -> (TempDir, String) {
 /// Applies the whole log of a data directory to an empty state.
 fn replay(data_dir: &Path) -> (Machine, BTreeMap<Index, Outcome>) {
     let log = Inspector::open(RealDisk, data_dir).expect("failed to open the data directory");
-    let (_, last_index) = log.range().expect("the log is readable").expect("the log has entries");
+    let view = log.view().expect("the log is readable");
+    let (_, last_index) = view.range().expect("the log has entries");
     let (mut machine, mut outcomes) = (Machine::new(), BTreeMap::new());
     log.for_each_entry(Index(1), last_index, &mut |entry| {
         let (mut bytes, mut response) = (BytesMut::new(), BytesMut::new());

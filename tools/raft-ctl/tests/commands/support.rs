@@ -393,7 +393,7 @@ impl NodeState {
                     .to_owned()
             }
             // The fake has no archive. The tests with real nodes cover that.
-            AdminRequest::Archive { .. } => String::new(),
+            AdminRequest::Archive => String::new(),
             other => panic!("unexpected request {other:?}"),
         }
     }

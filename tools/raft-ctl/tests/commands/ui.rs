@@ -67,7 +67,7 @@ fn ui_with_node_queries_the_status_once_per_report() {
     // The last request of each report is for the archive's age.
     let ends_report = |body: &RequestBody| match body {
         RequestBody::Read { query, .. } | RequestBody::Scan { query, .. } => {
-            matches!(AdminRequest::decode(query), Ok(AdminRequest::Archive { .. }))
+            matches!(AdminRequest::decode(query), Ok(AdminRequest::Archive))
         }
         _ => false,
     };
