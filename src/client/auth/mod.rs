@@ -58,7 +58,7 @@ pub struct ClientAuth {
     /// The cluster that the clients are *bound* to: they reject the nodes of any other cluster. If
     /// `None`, each client binds separately, so one `ClientAuth` can serve several clusters.
     pub(super) binding: Option<ClusterBinding>,
-    /// Whether the clients reject the nodes of releases before 0.13.
+    /// Whether the clients reject nodes below the lowest feature level.
     pub(super) rejects_old_nodes: bool,
 }
 
@@ -113,7 +113,7 @@ impl ClientAuth {
         self.binding.as_ref()?.history_hash()
     }
 
-    /// Makes the clients reject nodes of releases before 0.13, which can't decode all requests.
+    /// Makes the clients reject nodes below the lowest feature level, which can't serve all requests.
     #[doc(hidden)]
     #[must_use]
     pub fn rejecting_old_nodes(self) -> ClientAuth {

@@ -189,7 +189,9 @@ impl<S: Read + Write> Connection<S> {
                 .map_err(|error| ConnectionError::Lost(ConnectionLostError::Malformed(error)))?
             {
                 Some(ChannelEvent::Greeted(hello_reply)) => match hello_reply.verdict {
-                    HelloResult::Accepted { .. } => self.on_accepted(hello_reply.party)?,
+                    HelloResult::Accepted { feature_level, .. } => {
+                        self.on_accepted(hello_reply.party, feature_level)?
+                    }
                     HelloResult::Refused { code, text, .. } => {
                         return Err(ConnectionError::Refused { code, text });
                     }
@@ -206,11 +208,9 @@ impl<S: Read + Write> Connection<S> {
         }
     }
 
-    fn on_accepted(&mut self, node: PeerInfo) -> Result<(), ConnectionError> {
-        let level = node.features.highest;
+    fn on_accepted(&mut self, node: PeerInfo, level: u32) -> Result<(), ConnectionError> {
         if self.auth.rejects_old_nodes && level < MIN_FEATURE_LEVEL {
-            let text =
-                format!("the node supports feature levels only up to {level}. {UPGRADE_ADVICE}");
+            let text = format!("the node is at feature level {level}. {UPGRADE_ADVICE}");
             return Err(ConnectionError::Refused { code: HelloRejection::FEATURE_LEVEL, text });
         }
         self.node = Some(node);

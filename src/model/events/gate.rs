@@ -38,7 +38,7 @@ events! {
         ClusterServes "cluster_serves" Info [level, name];
         /// The gate [can't write](../how-to/monitoring.md#gate-health) to the cluster.
         ClusterWaits "cluster_waits" Warn [reason];
-        /// The leader runs a release before 0.13, so the gate serves no commands.
+        /// The cluster's feature level is below 13, so the gate serves no commands.
         ClusterOutdated "cluster_outdated" Warn [detail, level, name, needed];
         /// The reachable nodes belong to
         /// [a different cluster](../how-to/recovery.md#clients-stay-with-their-cluster). The gate

@@ -324,10 +324,6 @@ impl<I: Io> Server<I> {
         reply: &HelloReply,
     ) -> Result<(), ExitReason> {
         self.dialer.on_reply(target, id);
-        if let Err(rejection) = self.handshaker.check_upgrade_path(reply) {
-            self.close_rejected_outbound(id, target, &rejection);
-            return Ok(());
-        }
         if self.stop_awaiting_non_member(target)
             && self.shares_history(id, &reply.party)
             && self.authenticator(id).authenticate_outbound(reply.party.member).is_ok()
@@ -335,6 +331,9 @@ impl<I: Io> Server<I> {
             && reply.party.epoch > serving.epoch
         {
             return Err(superseded_exit(&reply.party, serving.epoch));
+        }
+        if let Err(rejection) = self.handshaker.check_upgrade_path(reply) {
+            return self.on_old_peer_reply(id, target, &reply.party, &rejection);
         }
         if let HelloResult::Refused { code, text: message, .. } = &reply.verdict {
             return self.on_hello_rejected(id, target, reply, *code, message);
@@ -366,6 +365,27 @@ impl<I: Io> Server<I> {
             }
         }
         Ok(())
+    }
+
+    /// Rejects a peer below the lowest feature level. Its cluster still counts: this node must not
+    /// start another one beside it, or continue an epoch that it has ended.
+    fn on_old_peer_reply(
+        &mut self,
+        id: ConnectionId,
+        target: DialTarget,
+        peer_info: &PeerInfo,
+        rejection: &HandshakeError,
+    ) -> Result<(), ExitReason> {
+        let is_authenticated =
+            self.authenticator(id).authenticate_outbound(peer_info.member).is_ok();
+        let shares_history = is_authenticated && self.shares_history(id, peer_info);
+        if let NodePhase::Bootstrapping(state) = &mut self.phase
+            && peer_info.cluster.is_some()
+        {
+            state.bootstrapper.require_all_nodes();
+        }
+        self.close_rejected_outbound(id, target, rejection);
+        if shares_history { self.stop_if_superseded(peer_info) } else { Ok(()) }
     }
 
     fn close_rejected_outbound(

@@ -179,11 +179,12 @@ impl Cluster {
         cluster
     }
 
-    /// Starts a cluster, and waits for a leader that can commit. Returns the cluster and the
+    /// Starts a cluster, and waits for a leader that takes writes. Returns the cluster and the
     /// leader.
     pub(super) fn start_and_elect(spec: ClusterSpec) -> (Cluster, u16) {
         let mut cluster = Cluster::new(spec);
         let leader = cluster.wait_for_leader();
+        cluster.run_until("the first level", |cluster| cluster.feature_level(leader) > 0);
         (cluster, leader)
     }
 
@@ -548,11 +549,10 @@ impl Cluster {
 
     #[track_caller]
     pub(super) fn wait_for_leader(&mut self) -> u16 {
-        self.run_until("a leader that takes writes", |cluster| {
+        self.run_until("a leader that can commit", |cluster| {
             cluster.leader().is_some_and(|leader| {
                 let status = cluster.nodes[&leader].driver.raft().status();
-                let has_level = cluster.feature_level(leader) > 0;
-                status.role == RoleKind::Leader && status.has_committed_in_term && has_level
+                status.role == RoleKind::Leader && status.has_committed_in_term
             })
         });
         self.leader().expect("a leader was elected")

@@ -8,6 +8,7 @@ use raft_test_cluster::driver_setup::id;
 use raft_wire::RequestBody;
 
 use super::cluster::{Cluster, ClusterSpec, member, voter};
+use super::execution::{redis_write, start_stalled_job};
 use super::membership::wait_for_members;
 
 const PREVIOUS_LEVEL: u32 = FEATURE_LEVEL - 1;
@@ -35,6 +36,15 @@ fn first_write_waits_for_lowest_level_but_not_for_absent_member() {
     let leader = cluster.leader().unwrap();
     assert_eq!(cluster.feature_level(leader), 0);
     assert_eq!(cluster.write(leader, "k", "v"), "done");
+    assert_eq!(cluster.feature_level(leader), MIN_FEATURE_LEVEL);
+}
+
+#[test]
+fn write_for_the_executor_waits_for_lowest_level() {
+    let mut cluster = Cluster::new(ClusterSpec::default());
+    cluster.run_until("a leader", |cluster| cluster.leader().is_some());
+    let leader = cluster.leader().unwrap();
+    start_stalled_job(&mut cluster, leader, redis_write("HSET h f v"));
     assert_eq!(cluster.feature_level(leader), MIN_FEATURE_LEVEL);
 }
 

@@ -165,9 +165,8 @@ fn etcd_history_is_readable_across_restarts_and_snapshots() {
 }
 
 #[test]
-fn redis_batches_are_rejected_until_all_nodes_are_upgraded() {
-    let expected =
-        ["refuses a batch below its feature level", "answers a batch that is sent again"];
+fn redis_batches_execute_once_during_an_upgrade() {
+    let expected = ["is upgraded", "answers a batch that is sent again"];
     assert_reaches_markers(&[Fault::Executions, Fault::Upgrades], &[], &expected);
 }
 

@@ -171,7 +171,7 @@ fn every_key_sets_its_field() {
     assert_eq!((cluster.max_unpersisted_bytes, cluster.recent_bytes), (32 << 20, 128 << 20));
     let settings = loaded.common_settings();
     assert!(settings.auto_join && !settings.form_cluster);
-    assert_eq!(settings.max_feature_level, Some(9));
+    assert_eq!(settings.max_feature_level, Some(13));
     assert_eq!(settings.max_archive_age, MaxArchiveAge::Limit(Duration::from_secs(300)));
     let storage = StorageConfig {
         segment_size: 16 << 20,

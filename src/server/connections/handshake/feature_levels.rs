@@ -25,7 +25,7 @@ impl Handshaker {
         VersionRange { lowest: 0, ..levels }
     }
 
-    /// Rejects a peer whose release lacks the lowest level. Nothing else in its hello may count.
+    /// Rejects a peer whose release lacks the lowest level. Its hello isn't evidence of a rollback.
     pub(crate) fn check_release(&self, peer: &PeerInfo) -> Result<(), HandshakeError> {
         let level = peer.features.highest;
         if level >= self.local_node.feature_levels.lowest {

@@ -20,6 +20,7 @@ use crate::driver::clients::{Clients, RequestError};
 use crate::driver::consensus::{ClientId, RaftHandle, Waiter};
 use crate::driver::flow::{FlowControl, Load, Quota, Room, Run, WriteId};
 use crate::driver::log::{Log, Proposal};
+use crate::driver::members::has_lowest_level;
 use crate::driver::replica::Replica;
 use crate::driver::service::{ExecutionResult, ExecutorWrites};
 
@@ -87,7 +88,7 @@ impl JobScheduler {
             return false;
         };
         // A new leader first applies an entry of its own term, and with it all earlier ones.
-        if replica.common_state().applied().term != term {
+        if replica.common_state().applied().term != term || !has_lowest_level(consensus, replica) {
             return false;
         }
 

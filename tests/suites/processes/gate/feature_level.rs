@@ -9,7 +9,7 @@ use std::thread;
 use bytes::BytesMut;
 use raft_model::feature_level::UPGRADE_ADVICE;
 use raft_test_cluster::harness::{Cluster, ClusterSpec, assert_contains, wait_until};
-use raft_wire::{ConnectionKind, DecodedFrame, FrameReader, ReplyBody};
+use raft_wire::{ConnectionKind, DecodedFrame, FrameReader, HelloResult, ReplyBody};
 use redis::Value;
 
 use super::etcd::EtcdClient;
@@ -49,6 +49,7 @@ fn forward_replies(mut node: TcpStream, mut gate: &TcpStream, is_old: bool) -> i
         {
             if is_old {
                 hello_reply.party.features.highest = 12;
+                hello_reply.verdict = HelloResult::Accepted { protocol: 1, feature_level: 12 };
             }
             hello_reply.encode(&mut out);
             is_handshake_done = true;

@@ -346,7 +346,7 @@ fn open_loop_bench_does_not_exceed_its_rate() {
 }
 
 #[test]
-fn stale_reads_from_an_older_node_have_no_data_age() {
+fn stale_reads_say_if_the_data_age_is_unknown() {
     let cluster = FakeCluster::start(NodeBehavior::Healthy);
     cluster.run_ok("put k v");
     let output = cluster.run_line("get k --consistency stale");

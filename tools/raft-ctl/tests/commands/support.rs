@@ -18,8 +18,8 @@ use raft_state::kv::{
 use raft_test_cluster::fake;
 use raft_wire::RejectionCode::Unsupported;
 use raft_wire::{
-    AdminRequest, Consistency, HelloRejection, MEMORY_FULL, PERMISSION_DENIED, RejectionCode,
-    ReplyBody, Request, RequestBody, RetainedSnapshot, StatusReply, StatusRole,
+    AdminRequest, Consistency, DataAge, HelloRejection, MEMORY_FULL, PERMISSION_DENIED,
+    RejectionCode, ReplyBody, Request, RequestBody, RetainedSnapshot, StatusReply, StatusRole,
     WRONG_STATE_MACHINE,
 };
 mod process;
@@ -352,12 +352,10 @@ impl NodeState {
         let is_stale = consistency == Consistency::Stale;
         let mut out = BytesMut::new();
         if TypedScan::matches_tag(query) {
-            // Act like a node before version 0.6. The tests with real nodes cover
-            // collections.
-            return rejection(RejectionCode::BadRequest);
+            TypedScan::decode(query).unwrap().put_page(&self.machine, 256 << 10, &mut out);
         } else if AdminRequest::decode(query) == Ok(AdminRequest::DataAge) {
-            // Act like a node before version 0.13.
-            return rejection(RejectionCode::BadRequest);
+            // The fake knows no bound. The tests with real nodes cover that.
+            out.extend(DataAge::default().encode());
         } else if AdminRequest::matches_tag(query) {
             out.extend(
                 self.handle_admin_request(&AdminRequest::decode(query).unwrap()).into_bytes(),

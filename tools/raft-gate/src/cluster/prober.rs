@@ -56,7 +56,7 @@ struct Prober {
 enum Availability {
     /// An unreachable leader needs another remedy than a missing one, so a change of it is logged.
     Unavailable(Option<UnreachableLeader>),
-    /// The leader runs a release before 0.13.
+    /// The cluster is below the lowest feature level.
     Outdated,
     Available,
 }
@@ -102,12 +102,15 @@ impl Prober {
 
     /// The status of the leader, if it can commit writes.
     fn probe(&mut self) -> Result<Box<StatusReply>, HealthError> {
-        let confirmed = self.confirm_leader();
-        if self.client.node_feature_level().is_some_and(|level| level < MIN_FEATURE_LEVEL) {
+        let status = self.confirm_leader().and_then(|()| self.client.status());
+        // Level 0 is that of a new cluster. The oldest releases don't know the leader's read.
+        let is_old_release =
+            self.client.node_feature_level().is_some_and(|level| level < MIN_FEATURE_LEVEL);
+        let level = status.as_ref().map_or(0, |status| status.feature_level);
+        if is_old_release || (1..MIN_FEATURE_LEVEL).contains(&level) {
             self.log_outdated_cluster();
             return Err(HealthError::Outdated);
         }
-        let status = confirmed.and_then(|()| self.client.status());
         let status = status
             .map_err(|error| HealthError::diagnose(&error, self.client.options(), &self.auth))?;
         self.cluster.update_quorum_size(&status.configuration);

@@ -2,19 +2,24 @@
 //!
 //! The fixtures are the data directories of three stopped nodes, of which node 3 lags behind.
 
+use std::fs;
+use std::io::Write;
 use std::process::Command;
+use std::time::Duration;
 
 use raft_model::feature_level::{MIN_FEATURE_LEVEL, UPGRADE_ADVICE};
 use raft_model::{Incarnation, Member, NodeId};
 use raft_state::kv::FEATURE_LEVEL;
 use raft_test_cluster::harness::{
-    Cluster, ClusterSpec, PreviousRelease, assert_contains, make_leader, raw, repo_path, run,
+    Cluster, ClusterSpec, PreviousRelease, assert_contains, json_string_field, make_leader, raw,
+    repo_path, run, wait_for,
 };
 use raft_wire::ConnectionKind;
 use rustix::process::Signal;
 
 use super::assert_same_state;
 use crate::compatibility::versions::read_transcript;
+use crate::gate::{Gate, redis_query};
 use crate::identity::wait_for_health;
 use crate::membership::bootstrap::wait_for_feature_level;
 
@@ -65,15 +70,18 @@ fn upgrade_through_previous_release(cluster: &mut Cluster, version: &str) {
     assert_upgraded(cluster, version);
 }
 
+/// Starts a node of the previous release, which keeps the cluster at `level`.
+fn start_pinned_node(cluster: &mut Cluster, id: u16, level: u32) {
+    let old_binary = PreviousRelease::built().raft_binary();
+    let current_binary = std::mem::replace(&mut cluster.node_binary, old_binary);
+    cluster.start_node_with(id, &["--set", &format!("Cluster.MaxFeatureLevel={level}")]);
+    cluster.node_binary = current_binary;
+}
+
 /// Starts the current release on node 1, beside two nodes that keep the cluster at `level`.
 fn try_rolling_upgrade(version: &str, level: u32) -> Cluster {
     let mut cluster = unpack_cluster(version);
-    let old_binary = PreviousRelease::built().raft_binary();
-    let current_binary = std::mem::replace(&mut cluster.node_binary, old_binary);
-    for id in [2, 3] {
-        cluster.start_node_with(id, &["--set", &format!("Cluster.MaxFeatureLevel={level}")]);
-    }
-    cluster.node_binary = current_binary;
+    [2, 3].into_iter().for_each(|id| start_pinned_node(&mut cluster, id, level));
     cluster.wait_for_leader();
     cluster.start_node(1);
     cluster.node(1).wait_for_output(UPGRADE_ADVICE);
@@ -111,6 +119,49 @@ fn both_ways_remain_after_a_wrong_attempt() {
 }
 
 #[test]
+#[ignore = "needs the git history"]
+fn empty_nodes_form_no_second_cluster_beside_an_old_one() {
+    let mut cluster = unpack_cluster("0.12-released");
+    start_pinned_node(&mut cluster, 3, 12);
+    cluster.wait_for_status(3);
+    for id in [1, 2] {
+        fs::remove_dir_all(cluster.data_directory(id)).unwrap();
+        cluster.start_node_with(id, &["--form"]);
+    }
+    // A majority would bootstrap one second after it has connected.
+    let status = wait_for("node 1 to have had time to bootstrap", || {
+        let status = cluster.status(1)?;
+        (status.cluster.is_some() || status.role_for > Duration::from_secs(5)).then_some(status)
+    });
+    assert_eq!(status.cluster, None);
+    cluster.node(1).wait_for_output(UPGRADE_ADVICE);
+}
+
+#[test]
+#[ignore = "needs the git history"]
+fn lost_node_of_a_recovered_old_cluster_exits() {
+    let mut cluster = unpack_cluster("0.12-released");
+    let plan = cluster.ctl("recover plan --json data/2");
+    let hash = json_string_field(&plan, "hash").unwrap();
+    cluster.ctl(&format!("recover apply --plan {hash} data/2"));
+    start_pinned_node(&mut cluster, 2, 12);
+    cluster.wait_for_status(2);
+    cluster.start_node(1);
+    cluster.node(1).expect_exit(6, &["was started without this node"]);
+}
+
+#[test]
+#[ignore = "needs the git history"]
+fn gate_does_not_serve_a_cluster_that_is_pinned_below_the_lowest_level() {
+    let mut cluster = unpack_cluster("0.12-released");
+    cluster.ids().for_each(|id| start_pinned_node(&mut cluster, id, 12));
+    let mut gate = Gate::start_with(&cluster, &["--timeout", "1s"]);
+    gate.process.wait_for_outputs(&["cluster_outdated", "level=12"]);
+    let error = redis_query::<()>(&mut gate.connect(), "SET a b").unwrap_err();
+    assert_contains(&error.to_string(), &[UPGRADE_ADVICE]);
+}
+
+#[test]
 fn peer_of_older_release_is_told_both_ways() {
     let mut cluster = unpack_cluster("0.12-released");
     cluster.start_node(1);
@@ -121,8 +172,8 @@ fn peer_of_older_release_is_told_both_ways() {
         hello.party.features.highest = MIN_FEATURE_LEVEL - 1;
     });
     let mut stream = raw::connect(&cluster, 1);
-    std::io::Write::write_all(&mut stream, &hello).unwrap();
+    stream.write_all(&hello).unwrap();
     let text = raw::read_hello_reply(&mut stream).unwrap_err();
     assert_contains(&text, &["node 2 supports feature levels only up to 12", UPGRADE_ADVICE]);
-    wait_for_health(&cluster, &[r#""code":"rejected","node":2"#, UPGRADE_ADVICE]);
+    cluster.node(1).wait_for_output(UPGRADE_ADVICE);
 }

@@ -3,8 +3,6 @@
 //!
 //! `RAFT.ONCE session seq command` executes a command exactly once.
 
-use raft_state::kv::{Action, Comparand, CompareOp, Condition, Operation};
-
 use super::*;
 
 #[test]
@@ -499,26 +497,4 @@ fn once_value_comparison_leaves_collection_unchanged() {
         ("LLEN q", ":1"),
     ];
     check_replies(&mut harness, client, &cases);
-}
-
-#[test]
-fn once_comparison_accepts_response_cached_by_older_gate() {
-    let (mut harness, client) = Harness::with_client();
-    check_replies(&mut harness, client, &[("SET k v", "+OK")]);
-    let mut nested = TransactionBuilder::default();
-    nested.require(&Condition {
-        key: b"k",
-        sign: CompareOp::Equal,
-        operand: Comparand::Value(b"v"),
-    });
-    nested.then_do(&Action::Change(Operation::Delete { key: b"k" }));
-    let mut transaction = TransactionBuilder::default();
-    transaction.then_do(&Action::Nested(nested.transaction().unwrap()));
-    let cached_response = harness.transact(&transaction);
-    harness.once_responses.insert(("s".into(), 1), cached_response);
-    check_replies(
-        &mut harness,
-        client,
-        &[("RAFT.ONCE s 1 DELEX k IFEQ v", ":1"), ("GET k", "$-1")],
-    );
 }

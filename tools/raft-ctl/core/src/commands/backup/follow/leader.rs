@@ -77,12 +77,6 @@ impl archiver::LeaderConnection for LeaderClient {
         if status.role != StatusRole::Leader || status.node != self.member {
             return Err(ArchiveError::NoLeader);
         }
-        // An older leader may record no dates, without which the archive's times would be wrong.
-        match status.feature_level {
-            0 => return Err(ArchiveError::NoLeader),
-            1..MIN_FEATURE_LEVEL => return Err(ArchiveError::Transient(UPGRADE_ADVICE)),
-            _ => {}
-        }
         // This log id doesn't exist until a new leader has applied an entry of its own term.
         // Reading the empty range after it checks that, and also returns where the log starts.
         let last = LogId::new(status.term, status.applied);
@@ -90,6 +84,12 @@ impl archiver::LeaderConnection for LeaderClient {
         // `behind` is `None` if the leader's log doesn't contain that entry.
         if page.behind.is_none() {
             return Err(ArchiveError::NoLeader);
+        }
+        // An older leader may record no dates, without which the archive's times would be wrong.
+        match status.feature_level {
+            0 => return Err(ArchiveError::NoLeader),
+            1..MIN_FEATURE_LEVEL => return Err(ArchiveError::Transient(UPGRADE_ADVICE)),
+            _ => {}
         }
         self.follower_reader.select_follower(&status);
         let checkpoint =
