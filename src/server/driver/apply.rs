@@ -170,12 +170,17 @@ impl Driver {
 
     /// Handles a checkpoint, at which the node may take a snapshot.
     fn on_checkpoint_applied(&mut self, id: LogId, report: CheckpointReport, wants_snapshot: bool) {
-        let Driver { consensus, replica, snapshots, capacity, .. } = self;
-        replica.on_checkpoint_applied(consensus, report);
-        if wants_snapshot || snapshots.needs_local_snapshot(consensus.now()) {
-            let lacks_memory = capacity.lacks_memory_for_snapshot(consensus, replica);
-            snapshots.start_snapshot(consensus, replica, id, report.hash, lacks_memory);
+        self.replica.on_checkpoint_applied(&mut self.consensus, report);
+        if wants_snapshot || self.snapshots.needs_local_snapshot(self.consensus.now()) {
+            self.start_snapshot(id, report.hash);
         }
+    }
+
+    /// Starts a snapshot at the checkpoint `id`, which is the last applied entry.
+    pub(super) fn start_snapshot(&mut self, id: LogId, hash: u128) {
+        let Driver { consensus, replica, snapshots, capacity, .. } = self;
+        let lacks_memory = capacity.lacks_memory_for_snapshot(consensus, replica);
+        snapshots.start_snapshot(consensus, replica, id, hash, lacks_memory);
     }
 
     /// After users or roles have changed, closes the watches and scans that are no longer

@@ -208,6 +208,9 @@ impl Driver {
         self.members.check_preferred_leader(&mut self.consensus);
         self.replica.report_replay(self.consensus.outbox());
         self.replica.report_replayed_checkpoint(&mut self.consensus);
+        if let Some((checkpoint, hash)) = self.snapshots.take_skipped_checkpoint(&self.consensus) {
+            self.start_snapshot(checkpoint, hash);
+        }
         if self.can_propose() {
             self.prepare_to_append();
             let is_snapshot_due =

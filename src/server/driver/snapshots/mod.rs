@@ -20,7 +20,7 @@ mod writer;
 use std::collections::BTreeMap;
 
 use raft_consensus::Input;
-use raft_model::{EntryRef, Index, InstallSnapshot, LogTime, Member, SnapshotId, Time};
+use raft_model::{EntryRef, Index, InstallSnapshot, LogId, LogTime, Member, SnapshotId, Time};
 use raft_storage::{FileReport, LogReport, PayloadError, SnapshotFileError};
 use raft_wire::RetainedSnapshot;
 
@@ -44,6 +44,9 @@ pub(crate) struct SnapshotManager {
     schedule: SnapshotSchedule,
     /// A snapshot that is waiting for the log to be durable up to its last entry.
     pending: Option<PendingSnapshot>,
+    /// The checkpoint, with its state hash, whose snapshot would have freed a stretched interval, but
+    /// found the previous one still in progress.
+    skipped: Option<(LogId, u128)>,
     /// The value of [`Replica::copied_bytes`] when the last snapshot started. That counter
     /// estimates the memory that writes copy because a snapshot shares the copy-on-write state.
     copied_bytes_at_start: u64,

@@ -76,6 +76,8 @@ pub(crate) struct SnapshotSchedule {
     unused_bytes: u64,
     /// The state machine steps in the current interval. A restart has to repeat them.
     apply_steps: u64,
+    /// Whether the previous interval used up its share of the volume.
+    was_at_limit: bool,
     /// Whether the previous interval was stretched. It stays on disk until the next snapshot.
     was_stretched: bool,
     /// Whether the latest snapshot frees a stretched interval, and may closely follow another one.
@@ -243,6 +245,11 @@ impl SnapshotSchedule {
         self.appended_bytes + self.unused_bytes >= self.volume_interval_bytes()
     }
 
+    /// Whether a snapshot is in progress, and the interval before it used up its share of the volume.
+    pub(crate) const fn has_ended_full_interval(&self) -> bool {
+        self.active.is_some() && self.was_at_limit
+    }
+
     /// The size of the data in memory and in a custom state machine's files.
     pub(crate) const fn data_bytes(&self) -> u64 {
         self.data_sizes.current
@@ -389,6 +396,12 @@ impl SnapshotSchedule {
         self.active.is_some()
     }
 
+    /// Whether the interval before the latest snapshot was stretched, so that only another snapshot
+    /// returns its space.
+    pub(super) const fn holds_stretched_interval(&self) -> bool {
+        self.was_stretched
+    }
+
     /// Starts a snapshot of the state at `index`. Returns `false` if another one is still in
     /// progress.
     pub(super) fn try_start(&mut self, index: Index, log_time: LogTime, now: Time) -> bool {
@@ -399,6 +412,7 @@ impl SnapshotSchedule {
             .is_bounded()
             .then(|| SnapshotPacer::new(self.log_growth_budget(), self.next_snapshot_bytes()));
         self.data_sizes.at_last_start = self.data_sizes.current;
+        self.was_at_limit = self.is_interval_at_limit();
         self.frees_stretched = self.was_stretched;
         // Every interval overshoots a little.
         self.was_stretched = self.max_interval_bytes() > self.interval_bytes()

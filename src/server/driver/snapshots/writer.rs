@@ -59,8 +59,10 @@ impl SnapshotManager {
             return self.schedule.postpone(consensus.now());
         }
         if !self.schedule.try_start(last.index, time, consensus.now()) {
+            self.skipped = self.schedule.holds_stretched_interval().then_some((last, hash));
             return;
         }
+        self.skipped = None;
         self.copied_bytes_at_start = replica.copied_bytes();
         self.data_bytes_at_start = replica.machine().usage().bytes;
         let configuration = consensus.raft().configuration_as_of(last.index);
@@ -76,6 +78,20 @@ impl SnapshotManager {
         };
         let image = (!replica.has_custom_machine()).then(|| replica.machine().snapshot_image(hash));
         self.pending = Some(PendingSnapshot { header, image });
+    }
+
+    /// Returns a skipped checkpoint once its snapshot can start, since an idle cluster would never
+    /// reach another one. If the state has moved on, the next checkpoint takes its place.
+    pub(crate) fn take_skipped_checkpoint(
+        &mut self,
+        consensus: &RaftHandle,
+    ) -> Option<(LogId, u128)> {
+        let (last, hash) = self.skipped.take_if(|_| !self.schedule.is_in_progress())?;
+        if consensus.raft().commit_index() == last.index {
+            return Some((last, hash));
+        }
+        self.schedule.postpone(consensus.now());
+        None
     }
 
     /// Whether a job has yet to capture the image. No entry may be applied until it has.
