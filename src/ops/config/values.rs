@@ -66,7 +66,13 @@ pub(super) fn format_duration(value: Duration) -> String {
 /// bytes. `64M` is rejected, since it could be binary or decimal.
 #[must_use]
 pub fn parse_size(text: &str) -> Option<u64> {
-    let size = ParseOptions::default().reject_short_units().parse(text).ok()?;
+    let text = text.replace(char::is_whitespace, " ");
+    // `1.024` has a thousands separator, and bytesize would read it as 1 byte.
+    let is_in_bytes = !text.contains(|ch: char| ch.is_alphabetic() && !"bB".contains(ch));
+    if is_in_bytes && text.contains('.') {
+        return None;
+    }
+    let size = ParseOptions::default().reject_short_units().parse(&text).ok()?;
     // bytesize saturates on overflow.
     Some(size.as_u64()).filter(|bytes| *bytes < u64::MAX)
 }
@@ -238,6 +244,10 @@ mod tests {
         {
             assert_eq!(milliseconds(invalid), None, "{invalid}");
         }
+        assert_eq!(milliseconds("1S500MS"), Some(1_500));
+        for ambiguous in ["1M15d", "1y 6 M", "1 5s", "1m 1 5s", "1. 5s"] {
+            assert_eq!(milliseconds(ambiguous), None, "{ambiguous}");
+        }
     }
 
     #[test]
@@ -255,7 +265,8 @@ mod tests {
         assert_eq!(parse_size("1GiB"), Some(1 << 30));
         assert_eq!(parse_size("2MB"), Some(2_000_000));
         assert_eq!(parse_size("1.5GiB"), Some(3 << 29));
-        for invalid in ["", "64M", "MiB", "-1", "0x10", "16777216TiB"] {
+        assert_eq!(parse_size("64\u{a0}MiB"), Some(64 << 20));
+        for invalid in ["", "1.024", "1.5 B", "6 4MiB", "64M", "MiB", "-1", "0x10", "16777216TiB"] {
             assert_eq!(parse_size(invalid), None, "{invalid}");
         }
     }
