@@ -22,6 +22,7 @@ impl SnapshotManager {
     ) {
         let (ActiveSnapshot { index, .. }, waiters) = self.schedule.on_failed(outbox.now());
         self.unrestorable_at = Some(index);
+        self.skipped = None;
         outbox.emit_event(NodeEvent::SnapshotUnrestorable { index, error: error.to_string() });
         clients.reject_all(waiters, &RequestError::SnapshotUnrestorable(error.to_string()));
     }

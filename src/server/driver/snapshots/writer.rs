@@ -180,6 +180,7 @@ impl SnapshotManager {
         self.abandon_dump(outbox);
         let (ActiveSnapshot { index, .. }, waiters) = self.schedule.on_failed(outbox.now());
         outbox.emit_event(NodeEvent::NoSpaceForSnapshot { index, error: error.to_string() });
+        self.skipped = None;
         clients.reject_all(waiters, &RequestError::NoSpaceForSnapshot);
     }
 
