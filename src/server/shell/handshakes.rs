@@ -473,22 +473,6 @@ impl<I: Io> Server<I> {
         if is_safety_rejection { self.on_safety_rejection(reply, &tags) } else { Ok(()) }
     }
 
-    /// Stops this node if a later epoch was started without it, since such nodes could together
-    /// form a majority of the old epoch. A node that has a leader keeps serving: in that case the
-    /// majority wasn't lost, and only an operator can decide which side to keep.
-    fn stop_if_superseded(&mut self, peer_info: &PeerInfo) -> Result<(), ExitReason> {
-        let local_state = self.phase.local_state(self.is_stopping());
-        let NodePhase::Serving(serving) = &self.phase else { return Ok(()) };
-        let has_leader = serving.driver.raft().status().leader.is_some();
-        // The member is still connected in this epoch, so the sender runs on a copy of its directory.
-        let is_clone =
-            peer_info.member.is_some_and(|member| self.links.send_connection(member).is_some());
-        if has_leader || is_clone || !self.handshaker.is_superseded_by(peer_info, &local_state) {
-            return Ok(());
-        }
-        Err(superseded_exit(peer_info, serving.epoch))
-    }
-
     /// Handles a completed handshake with a peer.
     fn on_peer_connected(
         &mut self,

@@ -1,5 +1,5 @@
-//! Handles peers rejecting this node as removed, replaced or cloned. The rules are in
-//! [`crate::identity::rejections`].
+//! Handles peers rejecting this node as removed, replaced or cloned, and peers of a later epoch. The
+//! rules are in [`crate::identity::rejections`].
 
 use raft_model::{Epoch, Index};
 use raft_storage::QuarantineReason;
@@ -85,6 +85,22 @@ impl<I: Io> Server<I> {
             }
         }
         Ok(())
+    }
+
+    /// Stops this node if a later epoch was started without it, since such nodes could together
+    /// form a majority of the old epoch. A node that has a leader keeps serving: in that case the
+    /// majority wasn't lost, and only an operator can decide which side to keep.
+    pub(super) fn stop_if_superseded(&mut self, peer_info: &PeerInfo) -> Result<(), ExitReason> {
+        let local_state = self.phase.local_state(self.is_stopping());
+        let NodePhase::Serving(serving) = &self.phase else { return Ok(()) };
+        let has_leader = serving.driver.raft().status().leader.is_some();
+        // The member is still connected in this epoch, so the sender runs on a copy of its directory.
+        let is_clone =
+            peer_info.member.is_some_and(|member| self.links.send_connection(member).is_some());
+        if has_leader || is_clone || !self.handshaker.is_superseded_by(peer_info, &local_state) {
+            return Ok(());
+        }
+        Err(superseded_exit(peer_info, serving.epoch))
     }
 
     /// Returns whether this node follows a leader but is missing from its own latest configuration.
