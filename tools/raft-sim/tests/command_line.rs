@@ -43,7 +43,7 @@ fn invalid_arguments_are_rejected_with_explanation() {
         (&["sweep", "--seeds", "0..5", "--jobs", "0"], "1..=256"),
         (&["run", "--seed", "1", "--faults", "earthquakes"], "there is no fault \"earthquakes\""),
         (&["run", "--seed", "1", "--nodes", "10"], "1..=9"),
-        (&["run", "--seed", "1", "--time", "1x"], "isn't a time such as 20s or 500ms"),
+        (&["run", "--seed", "1", "--time", "1x"], "isn't a time from 1ms to 1d"),
         (&["explore", "--elections", "6"], "0..=5"),
         (&["script", "no/such/file"], "no/such/file can't be read"),
     ]);
