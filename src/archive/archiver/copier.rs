@@ -93,12 +93,11 @@ impl LogCopier<'_> {
         let entry = entries.entry(entries.last().index).expect("a batch has its last entry");
         let fingerprint = EntryFingerprint::from_entry(entry);
         let is_latest = entry.id() == self.source.head.last;
-        let timestamp =
-            if is_latest { reference_time } else { reference_time.at_log_time(entry.time()) };
+        let log_time = if is_latest { reference_time.log_time() } else { entry.time() };
         let LogCopier { archiver, target, source } = &*self;
         let offset = entries.iter().filter_map(clock_offset).last();
         dating::mark_clock_step(archiver, target, source, &previous, &entries)?;
-        let moment = (entry.id().term, timestamp.log_time());
+        let moment = (entry.id().term, log_time);
         let timestamp = dating::timestamp_at(archiver, source, moment, offset, Some(previous));
         if is_latest {
             let date = timestamp.at_log_time(source.head.timestamp.log_time());

@@ -112,10 +112,10 @@ impl JobScheduler {
         }
         let ClientRead { client, request_id, .. } = *read;
         let bytes = response.parts.remaining_bytes();
-        let lacks_privileges = clients
+        let is_limited = clients
             .limited_feature_level(client)
             .is_some_and(|level| level < HUGE_RESPONSE_FEATURE_LEVEL);
-        if lacks_privileges && bytes > HUGE_RESPONSE_BYTES {
+        if is_limited && bytes > HUGE_RESPONSE_BYTES {
             clients.reject(client, request_id, &RequestError::ExceedsMemoryLimit);
             return outbox.defer_drop(Box::new(response));
         }
