@@ -74,9 +74,12 @@ fn swept_seeds(sweeps: &[String]) -> Vec<u64> {
     sweeps.iter().flat_map(range).collect()
 }
 
+/// Sends the signal to the newest thread. That is the hardest case, since it doesn't wake the main
+/// thread, which alone runs Python's signal handlers.
 fn interrupt(mut soak: Child) {
+    let threads = fs::read_dir(format!("/proc/{}/task", soak.id())).unwrap();
     let mut kill = Command::new("sh");
-    kill.args(["-c", "kill $0", &soak.id().to_string()]);
+    kill.args(["-c", "kill $0"]).arg(threads.last().unwrap().unwrap().file_name());
     assert!(kill.status().unwrap().success());
     assert_eq!(soak.wait().unwrap().code(), Some(130));
 }
