@@ -179,11 +179,13 @@ class Trial:
         hung = self.find_hung()
         # A client flaps if it replaces a working connection when the other gates return.
         settled = spared.connections()
+        # Celery forgets idle connections at the failed gates. Those aren't new when the gates return.
+        earlier = network.client_addresses()
         self.heal()
         hung = hung or self.find_hung()
         present = {connection for gate in self.gates for connection in gate.connections()}
         closing = {database for database, _ in settled - present}
-        opening = {database for database, _ in present - settled}
+        opening = {database for database, address in present if address not in earlier}
         flapping = closing & opening
         self.gates = [spared, other, used]
         is_fine = True

@@ -88,6 +88,12 @@ class Gate(ProcessGroup):
             return {(int(line["db"]), line["addr"]) for line in client.client_list()}
 
 
+def client_addresses() -> set[str]:
+    """Returns the local address of each connection that the clients have, also to a gate that is cut off."""
+    listing = subprocess.check_output(["ss", "--tcp", "--numeric", "--no-header"], text=True)
+    return {line.split()[3] for line in listing.splitlines()}
+
+
 def open_way(way: str, host: Host) -> list[str]:
     """Returns the URLs that clients get, and starts what these need."""
     if way == "sentinel":
