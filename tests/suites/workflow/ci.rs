@@ -94,8 +94,13 @@ echo 'error: test failed, to rerun pass `-p raft-state --lib`' >&2
 exit 101";
     let hang = "echo 'test gate::hangs FAILED: it still runs after 1200s' >&2; exit 101";
     let checkout = checkout_with(&[("tests", failures), ("more-tests", hang)]);
+    let output = run(&checkout, ".ci/run", 1, ALL_STEPS);
     assert_contains(
-        &run(&checkout, ".ci/run", 1, ALL_STEPS),
+        &output,
+        "more-tests: FAILED\n---- kv::scans stdout ----\n    indented output of a test\n\n\n== minutes",
+    );
+    assert_contains(
+        &output,
         "in all\n\n\
          FAILED: tests (target/ci/run/tests.log)\n  kv::scans\n  kv::watches\n    \
          in: cargo test -p raft-state --lib\n\n\
