@@ -130,6 +130,13 @@ impl LogMap {
         self.segments.iter().map(|segment| segment.end).sum()
     }
 
+    /// Like [`LogMap::total_bytes`], but with the unused ends of the finished segments.
+    pub(crate) fn occupied_bytes(&self) -> u64 {
+        let finished = self.segments.iter().rev().skip(1);
+        let finished_bytes: u64 = finished.map(|segment| segment.header.file_bytes).sum();
+        finished_bytes + self.segments.back().map_or(0, |open| open.end)
+    }
+
     /// Whether the log contains this entry, or starts directly after it.
     pub(crate) fn contains(&self, id: LogId) -> bool {
         id == self.base || self.term_at(id.index) == Some(id.term)

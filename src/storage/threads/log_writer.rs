@@ -87,10 +87,12 @@ impl<D: Disk> LogWriter<D> {
                 } else {
                     remaining_bytes
                 };
+                let occupied_bytes = self.shared.log_map().occupied_bytes();
                 Ok(LogReport {
                     outcome,
                     overhead_bytes,
                     unused_bytes,
+                    occupied_bytes,
                     needs_spares: self.shared.needs_spares(),
                 })
             }

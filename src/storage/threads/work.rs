@@ -89,6 +89,8 @@ pub struct LogReport {
     pub overhead_bytes: u64,
     /// The space left unused at the end of the previous segment, if the work caused a rotation.
     pub unused_bytes: u64,
+    /// The disk space that the whole log takes now, with the unused ends of finished segments.
+    pub occupied_bytes: u64,
     /// Whether [`FileWork::PrepareSpares`] has anything to do.
     pub needs_spares: bool,
 }

@@ -263,6 +263,7 @@ fn overwrite_with_slow_removals(seed: u64) {
 
 #[test]
 fn log_leaves_the_space_for_snapshots_however_slowly_files_are_removed() {
-    let seeds = std::env::var("VOLUME_SEEDS").map_or(4, |count| count.parse().unwrap());
-    (0..seeds).for_each(overwrite_with_slow_removals);
+    let seeds = std::env::var("VOLUME_SEEDS").map_or(3, |count| count.parse().unwrap());
+    // With seed 51, a follower begins a fourth interval while it still removes the first.
+    (0..seeds).chain([51]).for_each(overwrite_with_slow_removals);
 }

@@ -169,8 +169,7 @@ impl CapacityTracker {
         // Waiting helps only while space is being freed without further entries.
         let is_freeing_space = snapshots.is_writing() || log.is_freeing_space();
         // A snapshot starts a new interval even while the removal of an old one still lags.
-        let awaits_removal =
-            log.is_freeing_space() && snapshots.schedule().has_ended_full_interval();
+        let awaits_removal = log.is_freeing_space() && snapshots.schedule().has_log_used_budget();
         if awaits_removal || is_freeing_space && snapshots.schedule().is_interval_at_limit() {
             return WritePacing::Block;
         }

@@ -422,7 +422,7 @@ mod tests {
         assert_eq!((seq, hard_state.unwrap().term), (WriteSeq(1), Term(2)));
         now = now + DISK_FULL_RETRY_DELAY;
         let outcome = LogOutcome::Written { seq, bytes: 1, rotation: SegmentRotation::None };
-        let report = LogReport { outcome, overhead_bytes: 0, unused_bytes: 0, needs_spares: false };
+        let report = report_of(outcome);
         assert_eq!(queue.finish_work(now, report, Duration::ZERO), LogCompletion::Written(seq));
         assert!(queue.next_work(now).is_some(), "the entries are next");
         assert_eq!(queue.on_disk_full(now), Some(WriteSeq(2)), "the vote is durable");
@@ -444,6 +444,16 @@ mod tests {
         assert_eq!(queue.sync_p99(later), None);
         queue.record_sync(later, FAST);
         assert_eq!(queue.sync_p99(later), Some(FAST));
+    }
+
+    fn report_of(outcome: LogOutcome) -> LogReport {
+        LogReport {
+            outcome,
+            overhead_bytes: 0,
+            unused_bytes: 0,
+            occupied_bytes: 0,
+            needs_spares: false,
+        }
     }
 
     #[test]
@@ -473,8 +483,7 @@ mod tests {
             };
             queue.push(entry_write(expected_seq + 3));
             let outcome = LogOutcome::Written { seq, bytes: 1, rotation: SegmentRotation::None };
-            let report =
-                LogReport { outcome, overhead_bytes: 0, unused_bytes: 0, needs_spares: false };
+            let report = report_of(outcome);
             queue.finish_work(later, report, Duration::ZERO);
         }
         assert!(queue.next_work(later).is_none());
@@ -532,8 +541,7 @@ mod tests {
             queue.push(write(next_seq, (1, next_seq), 1));
             let outcome =
                 LogOutcome::Written { seq: last_seq, bytes: 1, rotation: SegmentRotation::None };
-            let report =
-                LogReport { outcome, overhead_bytes: 0, unused_bytes: 0, needs_spares: false };
+            let report = report_of(outcome);
             queue.finish_work(now, report, Duration::ZERO);
             match queue.next_work(now) {
                 Some(LogWork::Write { seq, .. }) => last_seq = seq,

@@ -39,4 +39,9 @@ impl LogBudget {
         let interval_bytes = (total_interval_bytes / SNAPSHOTS_ON_DISK).max(MIN_INTERVAL_BYTES);
         LogBudget { interval_bytes, unpersisted_bytes }
     }
+
+    /// The size of a log whose intervals all overshoot as far as they may.
+    pub(super) const fn max_log_bytes(self) -> u64 {
+        self.interval_bytes.saturating_add(self.unpersisted_bytes).saturating_mul(SNAPSHOTS_ON_DISK)
+    }
 }

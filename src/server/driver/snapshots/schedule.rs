@@ -76,8 +76,8 @@ pub(crate) struct SnapshotSchedule {
     unused_bytes: u64,
     /// The state machine steps in the current interval. A restart has to repeat them.
     apply_steps: u64,
-    /// Whether the previous interval used up its share of the volume.
-    was_at_limit: bool,
+    /// The disk space that the whole log took after the latest write.
+    occupied_bytes: u64,
     /// Whether the previous interval was stretched. It stays on disk until the next snapshot.
     was_stretched: bool,
     /// Whether the latest snapshot frees a stretched interval, and may closely follow another one.
@@ -206,6 +206,7 @@ impl SnapshotSchedule {
     pub(super) fn record_log_write(&mut self, report: &LogReport) {
         self.appended_bytes += report.overhead_bytes;
         self.unused_bytes += report.unused_bytes;
+        self.occupied_bytes = report.occupied_bytes;
         if let (Some(pacer), LogOutcome::Written { bytes, .. }) = (&mut self.pacer, report.outcome)
         {
             pacer.record_log_growth(bytes + report.overhead_bytes + report.unused_bytes);
@@ -245,9 +246,9 @@ impl SnapshotSchedule {
         self.appended_bytes + self.unused_bytes >= self.volume_interval_bytes()
     }
 
-    /// Whether a snapshot is in progress, and the interval before it used up its share of the volume.
-    pub(crate) const fn has_ended_full_interval(&self) -> bool {
-        self.active.is_some() && self.was_at_limit
+    /// Whether the whole log has used up its share of the volume.
+    pub(crate) fn has_log_used_budget(&self) -> bool {
+        self.budget.is_some_and(|budget| self.occupied_bytes >= budget.max_log_bytes())
     }
 
     /// The size of the data in memory and in a custom state machine's files.
@@ -412,7 +413,6 @@ impl SnapshotSchedule {
             .is_bounded()
             .then(|| SnapshotPacer::new(self.log_growth_budget(), self.next_snapshot_bytes()));
         self.data_sizes.at_last_start = self.data_sizes.current;
-        self.was_at_limit = self.is_interval_at_limit();
         self.frees_stretched = self.was_stretched;
         // Every interval overshoots a little.
         self.was_stretched = self.max_interval_bytes() > self.interval_bytes()
