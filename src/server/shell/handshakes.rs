@@ -103,7 +103,10 @@ impl<I: Io> Server<I> {
     ) -> Result<(PeerRelation, ClientIdentity), HandshakeError> {
         let identity = self.authenticator(id).authenticate_inbound(hello)?;
         match hello.purpose {
-            ConnectionKind::Peer => self.check_peer(id, &hello.party)?,
+            ConnectionKind::Peer => {
+                self.handshaker.check_release(&hello.party)?;
+                self.check_peer(id, &hello.party)?;
+            }
             _ => self.check_history(id, &hello.party)?,
         }
         let local_state = self
@@ -129,7 +132,6 @@ impl<I: Io> Server<I> {
 
     /// Runs the first checks on an authenticated peer, for both inbound and outbound connections.
     fn check_peer(&mut self, id: ConnectionId, peer_info: &PeerInfo) -> Result<(), HandshakeError> {
-        self.handshaker.check_release(peer_info)?;
         self.check_machine_type(id)?;
         self.check_peer_identity(id, peer_info)
     }
@@ -367,28 +369,7 @@ impl<I: Io> Server<I> {
         Ok(())
     }
 
-    /// Rejects a peer below the lowest feature level. Its cluster still counts: this node must not
-    /// start another one beside it, or continue an epoch that it has ended.
-    fn on_old_peer_reply(
-        &mut self,
-        id: ConnectionId,
-        target: DialTarget,
-        peer_info: &PeerInfo,
-        rejection: &HandshakeError,
-    ) -> Result<(), ExitReason> {
-        let is_authenticated =
-            self.authenticator(id).authenticate_outbound(peer_info.member).is_ok();
-        let shares_history = is_authenticated && self.shares_history(id, peer_info);
-        if let NodePhase::Bootstrapping(state) = &mut self.phase
-            && peer_info.cluster.is_some()
-        {
-            state.bootstrapper.require_all_nodes();
-        }
-        self.close_rejected_outbound(id, target, rejection);
-        if shares_history { self.stop_if_superseded(peer_info) } else { Ok(()) }
-    }
-
-    fn close_rejected_outbound(
+    pub(super) fn close_rejected_outbound(
         &mut self,
         id: ConnectionId,
         target: DialTarget,

@@ -1,6 +1,7 @@
-//! Handles peers rejecting this node as removed, replaced or cloned, and peers of a later epoch. The
-//! rules are in [`crate::identity::rejections`].
+//! Handles peers rejecting this node as removed, replaced or cloned, peers of a later epoch, and old
+//! peers. The rules are in [`crate::identity::rejections`].
 
+use raft_consensus::is_quorum;
 use raft_model::{Epoch, Index};
 use raft_storage::QuarantineReason;
 use raft_wire::{HelloRejection, HelloReply, HelloResult, IdentityTags, MemberState, PeerInfo};
@@ -8,6 +9,8 @@ use raft_wire::{HelloRejection, HelloReply, HelloResult, IdentityTags, MemberSta
 use super::Server;
 use super::parts::join_policy::rejection_exit;
 use super::parts::phase::NodePhase;
+use crate::connections::connection::{ConnectionId, DialTarget};
+use crate::connections::handshake::HandshakeError;
 use crate::exit::ExitReason;
 use crate::identity::rejections::{RejectionAction, RejectionContext};
 use crate::io_trait::Io;
@@ -101,6 +104,45 @@ impl<I: Io> Server<I> {
             return Ok(());
         }
         Err(superseded_exit(peer_info, serving.epoch))
+    }
+
+    /// Rejects a peer below the lowest feature level. Its cluster still counts: this node must not
+    /// start another one beside it, continue an epoch that it has ended, or lead it alone.
+    pub(super) fn on_old_peer_reply(
+        &mut self,
+        id: ConnectionId,
+        target: DialTarget,
+        peer_info: &PeerInfo,
+        rejection: &HandshakeError,
+    ) -> Result<(), ExitReason> {
+        let is_authenticated =
+            self.authenticator(id).authenticate_outbound(peer_info.member).is_ok();
+        let shares_history = is_authenticated && self.shares_history(id, peer_info);
+        let is_same_cluster = is_authenticated && self.same_cluster_member(id, peer_info).is_some();
+        if let NodePhase::Bootstrapping(state) = &mut self.phase
+            && peer_info.cluster.is_some()
+        {
+            state.bootstrapper.require_all_nodes();
+        }
+        self.close_rejected_outbound(id, target, rejection);
+        // The peer can't tell this node whether its directory is an old copy.
+        if is_same_cluster && self.is_about_to_upgrade_alone() {
+            return Err(ExitReason::Configuration(format!(
+                "this node is the only voter in its log, and doesn't start beside an older node: {}",
+                rejection.message
+            )));
+        }
+        if shares_history { self.stop_if_superseded(peer_info) } else { Ok(()) }
+    }
+
+    /// Returns whether this node is starting, and would then raise an old cluster to the lowest
+    /// feature level without any other vote.
+    fn is_about_to_upgrade_alone(&self) -> bool {
+        let NodePhase::Serving(serving) = &self.phase else { return false };
+        let raft = serving.driver.raft();
+        serving.driver.required_feature_level() < self.handshaker.local_node().feature_levels.lowest
+            && raft.is_abstaining()
+            && is_quorum(raft.configuration().1, |voter| voter.id == self.local_id)
     }
 
     /// Returns whether this node follows a leader but is missing from its own latest configuration.

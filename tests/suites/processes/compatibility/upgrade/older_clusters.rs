@@ -20,7 +20,7 @@ use rustix::process::Signal;
 use super::assert_same_state;
 use crate::compatibility::versions::read_transcript;
 use crate::gate::{Gate, redis_query};
-use crate::identity::wait_for_health;
+use crate::identity::{restore_image, take_image, wait_for_health};
 use crate::membership::bootstrap::wait_for_feature_level;
 
 /// The fixtures, with their feature levels.
@@ -148,6 +148,31 @@ fn lost_node_of_a_recovered_old_cluster_exits() {
     cluster.wait_for_status(2);
     cluster.start_node(1);
     cluster.node(1).expect_exit(6, &["was started without this node"]);
+}
+
+#[test]
+#[ignore = "needs the git history"]
+fn old_copy_of_a_sole_voter_does_not_lead_beside_an_old_node() {
+    let mut cluster = Cluster::new(&ClusterSpec { node_count: 2, ..ClusterSpec::DEFAULT });
+    cluster.replace_in_config("[Node.B]", "[Node.B]\nRole = learner");
+    cluster.replace_in_config("[Cluster]", "[Cluster]\nMaxFeatureLevel = 12");
+    let old_binary = PreviousRelease::built().raft_binary();
+    let current_binary = std::mem::replace(&mut cluster.node_binary, old_binary);
+    cluster.start_all();
+    let image = take_image(&mut cluster, 1);
+    // The running nodes keep their pin.
+    cluster.replace_in_config("MaxFeatureLevel = 12", "");
+    cluster.ctl("put late yes");
+    cluster.wait_for_convergence();
+    restore_image(&mut cluster, 1, &image);
+    cluster.start_node_with_binary(1, &current_binary);
+    cluster.node(1).expect_exit(78, &["the only voter", UPGRADE_ADVICE]);
+
+    cluster.node(2).shut_down();
+    cluster.start_node_with_binary(2, &current_binary);
+    cluster.wait_for_status(2);
+    cluster.start_node_with_binary(1, &current_binary);
+    assert_eq!(cluster.ctl("get late").trim_end(), "yes");
 }
 
 #[test]
