@@ -48,12 +48,20 @@ impl MisplacedDataSearch {
     }
 
     /// Warns at startup if data is found anywhere but in the directory of another node on this
-    /// host. Without the warning, a whole cluster could bootstrap again without its data and nobody
-    /// would notice.
+    /// host.
     pub(super) fn warn_if_found(&self) {
         if let Some(candidate) = self.find(|candidate| !self.belongs_to_colocated_node(candidate)) {
             EventLogger::new().log(LogEvent::DataElsewhere, &self.describe(&candidate));
         }
+    }
+
+    /// Returns the node that raft.ini places on another host, although its directory is here. If all
+    /// hosts were renumbered like this, they would bootstrap an empty cluster.
+    pub(super) fn previous_id(&self) -> Option<NodeId> {
+        let candidate = self.find(|candidate| {
+            self.configured_owner(candidate).is_some_and(|owner| owner.host != self.node.host)
+        });
+        candidate.map(|candidate| candidate.owner)
     }
 
     /// If the node exits because it was rejected, appends the likely location of its data to the
@@ -89,9 +97,14 @@ impl MisplacedDataSearch {
 
     /// Returns whether `candidate` is the configured directory of another node on this host.
     fn belongs_to_colocated_node(&self, candidate: &CandidateDirectory) -> bool {
-        let Some(owner) = self.config.node_by_id(candidate.owner) else { return false };
-        let directory = self.config.data_directory(owner);
-        owner.host == self.node.host && directory.file_name() == candidate.directory.file_name()
+        self.configured_owner(candidate).is_some_and(|owner| owner.host == self.node.host)
+    }
+
+    /// Returns the node whose data is in `candidate`, if that is its configured directory.
+    fn configured_owner(&self, candidate: &CandidateDirectory) -> Option<&NodeConfig> {
+        self.config.node_by_id(candidate.owner).filter(|owner| {
+            self.config.data_directory(owner).file_name() == candidate.directory.file_name()
+        })
     }
 
     /// Describes the directory that was found, and what to do if it holds this node's data.

@@ -125,7 +125,7 @@ pub fn run(options: StartOptions) -> ExitReason {
 
 /// Like [`run`], but with signal handlers that were installed before the configuration was loaded.
 #[must_use]
-pub fn run_with_signals(options: StartOptions, signals: Signals) -> ExitReason {
+pub fn run_with_signals(mut options: StartOptions, signals: Signals) -> ExitReason {
     let config = options.settings.config();
     let is_persistent = config.cluster.storage_class == StorageClass::File;
     let node = config.node_by_id(options.local_id).filter(|_| is_persistent);
@@ -133,6 +133,8 @@ pub fn run_with_signals(options: StartOptions, signals: Signals) -> ExitReason {
     let is_relative = node.is_some_and(|node| config.data_directory(node).is_relative());
     let misplaced_data_search = MisplacedDataSearch::new(&options);
     misplaced_data_search.iter().for_each(MisplacedDataSearch::warn_if_found);
+    options.settings.previous_id =
+        misplaced_data_search.as_ref().and_then(MisplacedDataSearch::previous_id);
     let recorder = options.recorder.clone();
     let machine_type = options.machine_type.clone();
     let notify_stopping = signals.stopping_notifier();

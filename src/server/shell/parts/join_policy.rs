@@ -35,6 +35,8 @@ pub(crate) struct JoinPolicy {
     auto_join: bool,
     /// Whether the node may take part in bootstrapping a new cluster if it is empty.
     can_bootstrap: bool,
+    /// The node whose data this host has, if raft.ini now gives the host another id.
+    previous_id: Option<NodeId>,
     /// Whether this node has seen a cluster that was restored from the `--restore` file.
     has_seen_restored_cluster: bool,
     /// How this process entered its cluster through `AutoJoin`, if it did.
@@ -63,6 +65,7 @@ impl JoinPolicy {
             seed_address,
             auto_join: settings.ini.auto_join,
             can_bootstrap,
+            previous_id: settings.previous_id,
             has_seen_restored_cluster: false,
             auto_join_record: None,
         }
@@ -114,16 +117,22 @@ impl JoinPolicy {
     }
 
     /// Prevents this empty node from counting towards a new cluster if raft.ini forbids
-    /// bootstrapping.
+    /// bootstrapping, or if the node is empty only because it was renumbered.
     pub(crate) fn check_can_bootstrap(&self, phase: &NodePhase) -> Result<(), HandshakeError> {
-        if self.can_bootstrap || !phase.is_bootstrapping() {
-            return Ok(());
-        }
-        let text = format!(
-            "both nodes are empty, and FormCluster is off at node {}: mount the volumes and \
-             restart the nodes, or start all with --restore",
-            self.local_member.id
-        );
+        let local_id = self.local_member.id;
+        let text = match self.previous_id {
+            _ if !phase.is_bootstrapping() => return Ok(()),
+            Some(previous_id) => format!(
+                "both nodes are empty, but the host of node {local_id} has the data of node \
+                 {previous_id}: give the hosts their previous ids in raft.ini or RAFT_NODES. For a \
+                 new cluster, move that data away, and restart node {local_id}"
+            ),
+            None if self.can_bootstrap => return Ok(()),
+            None => format!(
+                "both nodes are empty, and FormCluster is off at node {local_id}: mount the \
+                 volumes and restart the nodes, or start all with --restore"
+            ),
+        };
         Err(reject(HelloRejection::WRONG_NODES, text))
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft_model::{Boot, ClusterId, Epoch, Member};
+use raft_model::{Boot, ClusterId, Epoch, Member, NodeId};
 use raft_ops::config::{Config, IniSettings, StorageClass, SyncPolicy};
 use raft_storage::FileSystemType;
 use raft_wire::{MAX_BULK_FRAME_BYTES, StorageKind};
@@ -38,6 +38,8 @@ pub struct NodeSettings {
     pub(crate) fd_warning: Option<String>,
     /// The file system of which the node warns its clients.
     pub(crate) unsupported_file_system: Option<FileSystemType>,
+    /// The node whose data this host has, if raft.ini now gives the host another id.
+    pub(crate) previous_id: Option<NodeId>,
 }
 
 impl NodeSettings {
@@ -49,6 +51,7 @@ impl NodeSettings {
             ignore_permissions: false,
             fd_warning: None,
             unsupported_file_system: None,
+            previous_id: None,
         }
     }
 

@@ -10,6 +10,8 @@ use raft_state::kv::FEATURE_LEVEL;
 use raft_test_cluster::harness::{Cluster, ClusterSpec, FakePeer, wait_for};
 use rustix::process::Signal;
 
+use super::auto_join::wait_for_pending_reason;
+
 #[test]
 fn one_or_three_nodes_bootstrap_and_serve_requests() {
     for spec in [ClusterSpec::DEFAULT, ClusterSpec::SINGLE_NODE] {
@@ -219,6 +221,36 @@ fn nodes_report_which_initial_member_an_election_needs() {
     assert_eq!(cluster.client().get("greeting").as_deref(), Some("hello"));
     cluster.node(killed).kill();
     cluster.client().put_until_acked("greeting", "hello again");
+}
+
+#[test]
+fn renumbered_hosts_do_not_bootstrap_an_empty_cluster() {
+    let mut cluster = Cluster::start(&ClusterSpec::default());
+    cluster.client().put_until_acked("greeting", "hello");
+    cluster.wait_for_convergence();
+    cluster.stop_all(Signal::TERM);
+    // This host is left with only the data of node 2, which raft.ini now places on another host.
+    for id in [1, 3] {
+        fs::remove_dir_all(cluster.data_directory(id)).expect("failed to remove the directory");
+    }
+    let unused = Cluster::new(&ClusterSpec::SINGLE_NODE);
+    let section = |cluster: &Cluster| format!("[Node.B]\nHost = {}", cluster.address(1).0);
+    cluster.replace_in_config(&section(&cluster), &section(&unused));
+    for id in [1, 3] {
+        cluster.start_node_with(id, &["--form"]);
+    }
+    for id in [1, 3] {
+        wait_for_pending_reason(&cluster, id, "has the data of node 2");
+    }
+
+    // Follow the advice for a new cluster.
+    fs::rename(cluster.data_directory(2), cluster.directory().join("old"))
+        .expect("failed to move the directory");
+    for id in [1, 3] {
+        cluster.node(id).kill();
+        cluster.start_node_with(id, &["--form"]);
+    }
+    cluster.client_for([1, 3]).put_until_acked("greeting", "hello again");
 }
 
 #[test]
