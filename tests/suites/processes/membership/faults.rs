@@ -28,7 +28,7 @@ fn all_nodes_removed_in_one_change_are_notified() {
         start_joining_node(&mut cluster, id);
         node_address(&cluster, id)
     });
-    change_members(&cluster, &["set", &addresses[0], &addresses[1], &addresses[2]]);
+    change_members(&cluster, &["set", "--yes", &addresses[0], &addresses[1], &addresses[2]]);
     assert_eq!(voter_ids(&cluster), [4, 5, 6]);
     for id in [1, 2, 3] {
         assert_eq!(cluster.node(id).wait(), 6);

@@ -261,8 +261,12 @@ fn all_members_are_replaced_in_one_change() {
     for id in [2, 3, 4] {
         start_joining_node(&mut cluster, id);
     }
-    let args: Vec<&str> = ["set"].into_iter().chain(addresses.iter().map(String::as_str)).collect();
-    change_members(&cluster, &args);
+    let addresses = addresses.join(" ");
+    let refusal = try_change_members(&cluster, &["set", &addresses]);
+    assert_eq!(refusal.code, 2, "{refusal:?}");
+    assert_contains(&refusal.stderr, &["--yes", "node 1 at", "would be removed permanently"]);
+    assert_eq!(voter_ids(&cluster), [1]);
+    change_members(&cluster, &["set", "--yes", &addresses]);
     assert_eq!(cluster.node(1).wait(), 6, "the node should exit as removed");
     load.wait_for_writes(50);
     assert_eq!(voter_ids(&cluster), [2, 3, 4]);
@@ -318,7 +322,7 @@ fn change_without_reachable_majority_is_rejected_with_counts() {
     let (leader, dead) = (leader.to_string(), dead.to_string());
     let rejection = wait_for("the leader to notice", || {
         change_members(&cluster, &["set", &leader, &dead, "--dry-run"]);
-        Some(try_change_members(&cluster, &["set", &leader, &dead]))
+        Some(try_change_members(&cluster, &["set", "--yes", &leader, &dead]))
             .filter(|output| output.code == 6)
     });
     let expected = "only 1 of the 2 future voters can be reached, and 2 are needed";

@@ -35,7 +35,8 @@ pub enum MembersCommand {
     Replace(ReplaceMemberArgs),
     /// Set the membership to exactly these nodes
     ///
-    /// Any set of members can replace any other in a single change.
+    /// Any set of members can replace any other in a single change. Members that aren't listed are
+    /// removed permanently, which a script must confirm with --yes.
     Set(SetMembersArgs),
 }
 

@@ -47,6 +47,9 @@ pub(super) fn run(
         }
     };
     edit_result?;
+    if let MembersCommand::Set(_) = command {
+        confirm::require_consent_to_removals(&target, context)?;
+    }
     display::print_change(&target, apply_change(&target, options, context)?, out)?;
     Ok(Exit::Success)
 }
