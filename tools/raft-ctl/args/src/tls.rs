@@ -37,7 +37,7 @@ pub enum TlsCommand {
     /// `renew ca` starts a CA rotation: ca.pem then contains both CAs, and must be copied to all
     /// hosts before other certificates are renewed. `revoke ca` completes the rotation.
     Renew {
-        /// For example node-4; all except ca if none is given
+        /// For example node-4; by default all except ca and gate certificates of other issuers
         #[arg(value_name = "NAME")]
         names: Vec<String>,
         /// Also generate new keys; a revoked certificate always gets one

@@ -138,6 +138,11 @@ impl CertificateSerial {
         }
     }
 
+    /// Whether the serial number has the format that this tool issues.
+    pub(crate) fn is_own(&self) -> bool {
+        self.to_parts().is_some()
+    }
+
     fn from_parts(subject_id: [u8; 8], renewal: u16) -> CertificateSerial {
         CertificateSerial([&[SERIAL_PREFIX][..], &subject_id, &renewal.to_be_bytes()].concat())
     }

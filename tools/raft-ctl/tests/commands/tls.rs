@@ -217,6 +217,35 @@ fn gate_certificates_are_issued_for_host_names_and_addresses() {
 }
 
 #[test]
+fn renewal_and_rotation_leave_a_gate_certificate_of_another_issuer_alone() {
+    let host = TestHost::with_certificates();
+    let foreign = rcgen::generate_simple_self_signed(["db.example.com".to_owned()]).unwrap();
+    let files = [("pem", foreign.cert.pem()), ("key", foreign.signing_key.serialize_pem())].map(
+        |(extension, text)| (host.path(&format!("tls/gate-db.example.com.{extension}")), text),
+    );
+    files.iter().for_each(|(path, text)| fs::write(path, text).unwrap());
+    host.run_tls(&["renew", "ca"]);
+    let output = host.run(&["tls", "renew", "--new-key"]).expect_code(0);
+    output.expect_stdout("node-1.pem").expect_stderr("gate-db.example.com.pem is from another");
+    host.run_tls(&["revoke", "ca"]);
+    for (path, text) in files {
+        assert_eq!(fs::read_to_string(path).unwrap(), text);
+    }
+}
+
+#[test]
+fn renewal_replaces_certificates_of_another_cluster_only_by_name() {
+    let host = TestHost::with_certificates();
+    let config = fs::read_to_string(host.path("raft.ini")).unwrap();
+    fs::write(host.path("raft.ini"), config.replace("Name = Example", "Name = staging")).unwrap();
+    let certificate = read_file(&host.path("tls/client.pem"));
+    host.run(&["tls", "renew"]).expect_code(6).expect_stderr("belongs to the cluster example");
+    assert_eq!(read_file(&host.path("tls/client.pem")), certificate);
+    host.run_tls(&["renew", "client", "node-1", "node-2", "node-10"]);
+    assert_eq!(host.problems(), (0, vec![]));
+}
+
+#[test]
 fn expired_ca_signs_nothing_and_replaces_no_key() {
     let host = TestHost::with_certificates();
     host.run_tls(&["renew", "ca", "--valid", "1s"]);

@@ -3,8 +3,9 @@
 use std::slice;
 use std::time::Duration;
 
+use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::error::CliError;
-use raft_ctl_core::output::Output;
+use raft_ctl_core::output::{Output, print_note};
 
 use super::ClusterPki;
 use super::display::{self, CertificateJson};
@@ -16,8 +17,8 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 const DEFAULT_CA_VALIDITY: Duration = DAY.saturating_mul(3650);
 const DEFAULT_VALIDITY: Duration = DAY.saturating_mul(365);
 
-/// Renews the certificates `NAME.pem` for the file stems in `names`, or all except the CA's if
-/// `names` is empty.
+/// Renews the certificates `NAME.pem` for the file stems in `names`, or those of [`default_stems`]
+/// if `names` is empty.
 pub(super) fn run(
     names: &[String],
     rotate_key: bool,
@@ -33,11 +34,7 @@ pub(super) fn run(
         }
         return renew_authority(validity.unwrap_or(DEFAULT_CA_VALIDITY), pki, out);
     }
-    let mut names = names.to_vec();
-    if names.is_empty() {
-        names = directory.list_stems()?;
-        names.retain(|name| name != CA_STEM);
-    }
+    let names = if names.is_empty() { default_stems(pki)? } else { names.to_vec() };
     let mut renewals = Vec::new();
     for name in &names {
         let certificate = pki.require_certificates(name)?.remove(0);
@@ -78,6 +75,39 @@ pub(super) fn run(
         return Ok(());
     }
     out.print_wrapped("Copy them to their hosts. Running nodes reload the files automatically.", 0)
+}
+
+/// Lists the certificates that this tool has issued for this cluster. A renewal would turn any other
+/// into one that its users reject.
+fn default_stems(pki: &ClusterPki) -> Result<Vec<String>, CliError> {
+    let mut stems = Vec::new();
+    for stem in pki.directory.list_stems()?.into_iter().filter(|stem| stem != CA_STEM) {
+        let certificate = pki.require_certificates(&stem)?.remove(0);
+        if is_foreign_gate_certificate(&stem, &certificate) {
+            print_note(&format!("{stem}.pem is from another issuer, and is left unchanged"));
+            continue;
+        }
+        if let Some(name) = &certificate.name
+            && pki.member_subject(name.subject().clone())? != Subject::Member(name.clone())
+        {
+            let message = format!(
+                "{stem}.pem belongs to the cluster {}, but the configuration has Name = {}",
+                name.cluster(),
+                pki.config.cluster.name
+            );
+            return Err(CliError::new(ErrorCode::WrongCluster, message).hint(
+                "give each cluster its own Directory in [Tls]. If you have renamed the cluster, \
+                 name the certificates to renew; nothing was written",
+            ));
+        }
+        stems.push(stem);
+    }
+    Ok(stems)
+}
+
+/// Whether this is a gate's certificate that this tool hasn't issued. It may be from any CA.
+pub(super) fn is_foreign_gate_certificate(stem: &str, certificate: &Certificate) -> bool {
+    Subject::parse_gate_host(stem).is_some() && !certificate.serial.is_own()
 }
 
 /// Creates a new CA, which signs from now on. The previous CAs stay in ca.pem, so that nodes accept

@@ -7,7 +7,8 @@ use raft_ctl_core::output::{Output, pluralize};
 
 use super::ClusterPki;
 use super::display::WrittenFilesJson;
-use crate::tls::{CA_STEM, IfExists};
+use super::renew::is_foreign_gate_certificate;
+use crate::tls::{CA_STEM, Certificate, IfExists};
 
 pub(super) fn run(names: &[String], pki: &ClusterPki, out: &mut Output) -> Result<(), CliError> {
     let directory = &pki.directory;
@@ -59,8 +60,11 @@ fn revoke_previous_authorities(pki: &ClusterPki, out: &mut Output) -> Result<(),
     }
     let mut outdated_stems = Vec::new();
     for stem in directory.list_stems()? {
-        let chain = directory.read_certificates(&stem)?;
-        if stem != CA_STEM && chain.is_some_and(|chain| !chain[0].is_signed_by(&ca_certificate)) {
+        let is_outdated = |chain: Vec<Certificate>| {
+            !chain[0].is_signed_by(&ca_certificate)
+                && !is_foreign_gate_certificate(&stem, &chain[0])
+        };
+        if stem != CA_STEM && directory.read_certificates(&stem)?.is_some_and(is_outdated) {
             outdated_stems.push(stem);
         }
     }
