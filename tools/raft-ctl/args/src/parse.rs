@@ -5,7 +5,7 @@ use std::time::Duration;
 use log::Level;
 use raft_ops::config;
 use raft_ops::duration::parse_precise_duration;
-use raft_state::kv::{ExpiryPolicy, MAX_TIME_TO_LIVE};
+use raft_state::kv::{ExpiryPolicy, MAX_TIME_TO_LIVE, Settings};
 
 use super::bench::RateList;
 
@@ -78,8 +78,8 @@ pub(super) fn expiry_policy(text: &str) -> Result<ExpiryPolicy, String> {
 /// Parses the idle timeout of a session.
 pub(super) fn session_timeout(text: &str) -> Result<Duration, String> {
     let timeout = long_duration(text)?;
-    if timeout < Duration::from_secs(1) || timeout > Duration::from_secs(366 * 24 * 3600) {
-        Err("must be from 1 second to 366 days".to_owned())
+    if timeout < Duration::from_secs(1) || timeout > Settings::default().session_timeout {
+        Err("must be from 1s to 1h: a session that should last longer must be renewed".to_owned())
     } else {
         Ok(timeout)
     }

@@ -15,7 +15,7 @@ pub enum SessionCommand {
     Open {
         /// A name that no other client uses
         name: OsString,
-        /// Expire after this long without a write, for example 30s or 10m (default and maximum: 1h)
+        /// Expire after this long without a write, at most 1h [default: 1h for a new session]
         #[arg(long = "ttl", value_name = "TIME", value_parser = parse::session_timeout)]
         session_timeout: Option<Duration>,
     },
@@ -36,6 +36,6 @@ const OPEN_HELP: &str = "\
 Start at sequence number 2: --client-id NAME --seq 2. Number 1 opens a session implicitly \
 if none exists, so that request would be executed again after the session has expired.
 
-To keep an idle session alive, open it again with the same --ttl before it expires. \
-If that prints `open; use it with ...`, the previous session has expired, and the cluster no \
+To keep an idle session alive, open it again before it expires. It keeps its TTL, unless you give \
+--ttl. If that prints `open; use it with ...`, the previous session has expired, and the cluster no \
 longer knows its sequence numbers: retried requests are executed again.";

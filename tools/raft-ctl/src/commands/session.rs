@@ -60,9 +60,9 @@ fn open_session(
 ) -> Result<(), CliError> {
     // Every cluster has this setting, and it applies to all sessions.
     let max_ttl = Settings::default().session_timeout;
-    let requested_ttl = ttl.map(|requested_ttl| requested_ttl.min(max_ttl));
-    let was_open = context.request(|client| client.ensure_session(name, requested_ttl))?;
-    let granted_ttl = requested_ttl.unwrap_or(max_ttl);
+    let ttl = if ttl.is_some() { ttl } else { current_ttl(name, context)? };
+    let was_open = context.request(|client| client.ensure_session(name, ttl))?;
+    let granted_ttl = ttl.unwrap_or(max_ttl);
     if out.is_json() {
         return out.print_json(&json!({
             "v": JSON_VERSION, "outcome": "ok", "session": Blob(name), "existed": was_open,
@@ -78,6 +78,15 @@ fn open_session(
         format!("open; use it with --client-id {name} and --seq 2, 3, ...")
     })?;
     out.print_line(format!("it expires after {granted_ttl} without a write"))
+}
+
+/// Returns the TTL of the session, if it is open and has one of its own.
+fn current_ttl(name: &[u8], context: &Context) -> Result<Option<Duration>, CliError> {
+    // A stale read might miss the session.
+    let mut context = context.clone();
+    context.global.consistency = None;
+    let state = context.request(|client| client.session_state(name))?.answer;
+    Ok(state.filter(|state| !state.is_closed()).and_then(|state| state.timeout))
 }
 
 fn close_session(name: &[u8], context: &Context, out: &mut Output) -> Result<(), CliError> {
