@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Serialize)]
 struct HashComparison {
     v: u32,
-    /// Null if the responding nodes reported no log index in common.
+    /// Null if only one of several nodes responds, or if they reported no log index in common.
     agree: Option<bool>,
     index: Option<u64>,
     nodes: Vec<NodeJson>,
@@ -52,7 +52,11 @@ pub(crate) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError>
         thread::sleep(POLL_INTERVAL);
     };
     if out.is_json() { out.print_json(&comparison) } else { print_text(&comparison, out) }?;
-    Ok(if comparison.agree == Some(false) { Exit::NegativeResult } else { Exit::Success })
+    Ok(match comparison.agree {
+        Some(true) => Exit::Success,
+        Some(false) => Exit::NegativeResult,
+        None => Exit::TemporaryFailure,
+    })
 }
 
 /// Compares the hashes at the highest log index that all nodes have reported.
@@ -66,7 +70,8 @@ fn compare_hashes(cluster: &ClusterStatus, hashes_by_node: &HashesByNode) -> Has
     let distinct_hashes = |index| {
         hashes_by_node.values().map(|node_hashes| node_hashes[&index]).collect::<BTreeSet<_>>()
     };
-    let agree = index.map(|index| distinct_hashes(index).len() == 1);
+    let lacks_others = hashes_by_node.len() == 1 && cluster.nodes.len() > 1;
+    let agree = index.filter(|_| !lacks_others).map(|index| distinct_hashes(index).len() == 1);
     let node_json = |node: &QueriedNode| {
         let selected = node.raw_id().and_then(|id| hashes_by_node.get(&id)).and_then(
             |node_hashes| match index {
@@ -101,7 +106,7 @@ fn print_text(comparison: &HashComparison, out: &mut Output) -> Result<(), CliEr
     let index = comparison.index.map_or_else(String::new, output::format_count);
     let reporting_count = comparison.nodes.iter().filter(|node| node.state_hash.is_some()).count();
     out.print_line(match comparison.agree {
-        Some(true) if reporting_count == 1 => {
+        _ if reporting_count == 1 => {
             format!("{}: only one node responds", styled(WARNING_STYLE, "not compared"))
         }
         Some(true) => format!("{} at entry {index}", styled(SUCCESS_STYLE, "equal")),
