@@ -4,6 +4,7 @@
 //! error. Colours are used only on a terminal.
 
 mod blob;
+mod closed_pipe;
 mod escape;
 mod human;
 mod json;
@@ -19,6 +20,7 @@ use std::time::{Duration, Instant};
 
 use anstyle::{AnsiColor, Style};
 pub use blob::{Blob, OwnedBlob};
+pub use closed_pipe::OnClosedPipe;
 pub use escape::{is_terminal_safe, sanitize, sanitize_json, styled};
 pub use human::{
     display_width, escape_bytes, format_ago, format_bytes, format_count, format_duration,
@@ -63,6 +65,11 @@ impl Output {
         // Values must pass through byte for byte, so styles are stripped per line of text, not by
         // the writer.
         Output { format, is_terminal, width, writer: BufWriter::new(Box::new(io::stdout())) }
+    }
+
+    /// Chooses what happens if the reader closes the pipe. Call this before printing anything.
+    pub fn on_closed_pipe(&mut self, reaction: OnClosedPipe) {
+        self.redirect(closed_pipe::Stdout(reaction));
     }
 
     /// Sends all further output to `writer`, which passes it on to standard output.

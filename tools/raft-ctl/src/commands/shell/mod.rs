@@ -127,8 +127,9 @@ impl Shell {
         thread::spawn(move || {
             let mut out = Output::stdout(format);
             let result = super::run(cli, &client_cache, &mut out);
+            let flushed = out.flush();
             // The receiver is gone after Ctrl-C.
-            let _ = sender.send(out.flush().and(result));
+            let _ = sender.send(result.and_then(|exit| flushed.map(|()| exit)));
         });
         loop {
             match receiver.recv_timeout(POLL_INTERVAL) {
