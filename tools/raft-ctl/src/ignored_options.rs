@@ -96,6 +96,12 @@ pub(super) fn warnings(
     options.filter_map(warning).collect()
 }
 
+/// Whether the command changes the cluster that the global options select, or its files.
+pub(super) fn changes_cluster(cli: &Cli) -> bool {
+    let traits = command_traits(&cli.command, &cli.global);
+    traits.has_dry_run && traits.reads_config
+}
+
 fn global_options(cli: &mut Cli) -> Vec<(&'static str, IgnoreReason)> {
     let traits = command_traits(&cli.command, &cli.global);
     let takes_keys = matches!(cli.command, Command::Shell(_))
@@ -128,12 +134,16 @@ fn command_traits(command: &Command, global: &GlobalArgs) -> CommandTraits {
         Command::History(_) | Command::Status(_) | Command::Health(_) | Command::Top(_) => ONLINE,
         Command::Metrics | Command::Wait(_) | Command::Ping(_) | Command::Hash(_) => ONLINE,
         Command::Outcome => CommandTraits { is_sequenced: true, ..READ },
-        Command::Watch(args) => ONLINE.without_json_if(!args.command.is_empty()),
+        Command::Watch(args) => {
+            let has_command = !args.command.is_empty();
+            CommandTraits { has_dry_run: has_command, ..ONLINE }.without_json_if(has_command)
+        }
         Command::Import(args) => CommandTraits { prompts: args.replace, ..CHANGE },
         Command::Export(args) if args.format == ExportFormat::Redis => READ.without_json_if(true),
         Command::Export(_) => CommandTraits { fixed_format: Some(OutputFormat::Json), ..READ },
         Command::Events(EventsArgs { directories, plot, .. }) => {
-            event_traits(!directories.is_empty(), global).without_json_if(plot.is_some())
+            let traits = event_traits(!directories.is_empty(), global);
+            CommandTraits { has_dry_run: plot.is_some(), ..traits }.without_json_if(plot.is_some())
         }
         Command::Explain(ExplainArgs { directories, .. })
         | Command::Report(ReportArgs { directories, .. }) => {
@@ -176,7 +186,10 @@ fn command_traits(command: &Command, global: &GlobalArgs) -> CommandTraits {
         Command::Check(CheckCommand::Disk { .. }) => OFFLINE,
         // The shell passes its options on to its commands.
         Command::Shell(_) => CommandTraits { chooses_consistency: true, prompts: true, ..WRITE },
-        Command::Completions(_) | Command::Man(_) => OFFLINE.without_json_if(true),
+        Command::Completions(_) => OFFLINE.without_json_if(true),
+        Command::Man(args) => {
+            CommandTraits { has_dry_run: args.dir.is_some(), ..OFFLINE }.without_json_if(true)
+        }
     }
 }
 

@@ -79,8 +79,10 @@ pub use wire::WireArgs;
 ///
 /// Node addresses are read from raft.ini (./raft.ini, else /etc/raft/raft.ini) or from --endpoints.
 /// Each global option can also be set in the environment, for example RAFT_TIMEOUT=10s for
-/// --timeout. The command line takes precedence, and an empty variable counts as unset. A command
-/// warns about options on the command line that it ignores.
+/// --timeout. The command line takes precedence, and an empty variable counts as unset. But a
+/// command changes nothing if the variable that would select its cluster is empty, or if
+/// RAFT_ENDPOINTS has nodes that --config doesn't list. A command warns about options on the
+/// command line that it ignores.
 #[derive(Parser, Debug)]
 #[command(
     name = "raft-ctl",
@@ -298,7 +300,8 @@ pub enum Command {
     /// Compare the state of the nodes
     ///
     /// Every node keeps a running hash of its keys, values and sessions. Nodes that have applied
-    /// the same entry must have equal hashes. Exit code 1 if any differ.
+    /// the same entry must have equal hashes. Exit code 1 if any differ, 4 if none could be
+    /// compared.
     Hash(HashArgs),
     /// Take, list and save snapshots, and read their files
     #[command(subcommand)]

@@ -30,7 +30,7 @@ pub struct WatchArgs {
     /// Don't truncate values to fit the terminal
     #[arg(long)]
     pub full: bool,
-    /// Run this command for each change
+    /// Run this command for each change; --dry-run prints the changes instead
     #[arg(last = true, value_name = "COMMAND")]
     pub command: Vec<OsString>,
 }

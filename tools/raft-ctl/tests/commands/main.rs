@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "test helpers may panic too")]
 
 mod benchmark;
+mod careless_scripts;
 mod command_line;
 mod console;
 mod coordination;

@@ -88,7 +88,8 @@ pub fn run(args: &WatchArgs, context: &Context, out: &mut Output) -> Result<Exit
             {
                 output::print_note(EMPTY_VALUE_NOTE);
             }
-            let Some((program, arguments)) = args.command.split_first() else {
+            let command = args.command.split_first().filter(|_| !context.global.dry_run);
+            let Some((program, arguments)) = command else {
                 print_event(event, args.full, out)?;
                 continue;
             };

@@ -215,6 +215,7 @@ pub(super) fn run(
     if args.follow {
         signals::exit_successfully_on_signal()?;
     }
+    let dry_run = global.dry_run;
     let (ClusterEvents { mut events, missing, running_nodes, .. }, sources) =
         collect(global, &args.directories)?;
     events.sort_by_key(|event| event.time);
@@ -228,6 +229,7 @@ pub(super) fn run(
         events.drain(..skipped_count);
     }
     match &args.plot {
+        Some(path) if dry_run => out.print_line(format!("would write {}", path.display()))?,
         Some(path) => fs::write(path, diagram::render_svg(&events, &running_nodes))
             .map_err(|error| CliError::file_io(path, "written", &error))?,
         None => print_events(&events, out)?,

@@ -1,0 +1,59 @@
+//! Keeps the environment from directing a change to a cluster that the caller didn't mean.
+
+use std::env;
+
+use raft_ctl_args::{Cli, Command, GlobalArgs};
+use raft_ctl_core::context::load_config;
+use raft_ops::config::{Address, NODES_VARIABLE};
+
+use crate::ignored_options::changes_cluster;
+
+/// The variables that select a cluster.
+const VARIABLES: [&str; 3] = ["RAFT_CONFIG", "RAFT_ENDPOINTS", NODES_VARIABLE];
+
+/// Fails if the command would change a cluster, and it is doubtful which. `is_given` returns whether
+/// the option with this clap id is on the command line.
+pub(crate) fn check(cli: &Cli, is_given: impl Fn(&str) -> bool) -> Result<(), String> {
+    let global = &cli.global;
+    // `tls` contacts no node, so only the file selects its cluster.
+    let connects = !matches!(cli.command, Command::Tls(_));
+    if !changes_cluster(cli) || (connects && is_given("endpoints")) {
+        return Ok(());
+    }
+    if is_given("config") {
+        return match connects.then(|| first_unlisted_endpoint(global)).flatten() {
+            None => Ok(()),
+            Some(endpoint) => Err(format!(
+                "RAFT_ENDPOINTS has {endpoint:?}, which may belong to another cluster than the \
+                 nodes in --config; nothing was done\n\n  tip: unset RAFT_ENDPOINTS to use the \
+                 nodes of the file, or pass its value as --endpoints"
+            )),
+        };
+    }
+    let (empty, set): (Vec<_>, Vec<_>) = VARIABLES
+        .into_iter()
+        .take(if connects { VARIABLES.len() } else { 1 })
+        .filter_map(|name| Some((name, env::var_os(name)?)))
+        .partition(|(_, value)| value.is_empty());
+    match empty.first() {
+        // As in `RAFT_CONFIG=$STAGING raft-ctl del ...`, if STAGING is unset.
+        Some((name, _)) if set.is_empty() => Err(format!(
+            "{name} is empty, so no cluster is named; nothing was done\n\n  tip: give it a value, \
+             or unset it to use the default raft.ini"
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// Returns an endpoint that isn't known to be a node of the file `--config`.
+fn first_unlisted_endpoint(global: &GlobalArgs) -> Option<&String> {
+    let first = global.endpoints.first()?;
+    // A pipe can be read only once, and the command needs it.
+    if global.config.as_ref()?.metadata().is_ok_and(|metadata| !metadata.is_file()) {
+        return Some(first);
+    }
+    // The command itself reports an unusable file.
+    let nodes = load_config(global).ok()?.config.nodes;
+    let is_listed = |address: Address| nodes.iter().any(|node| node.address() == address);
+    global.endpoints.iter().find(|endpoint| !endpoint.parse().is_ok_and(is_listed))
+}
