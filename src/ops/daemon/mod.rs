@@ -42,7 +42,7 @@ pub use panic_context::{explain_apply_panic, with_apply_context};
 pub use readable::format_nodes;
 pub use recorder::EventRecorder;
 pub use secrets::disable_core_dumps;
-pub use signals::{ignore_signal, ignore_user_signals};
+pub use signals::{ignore_signal, ignore_user_signals, ignored_signals, reset_inherited_signals};
 pub use supervised::supervisor_history_id;
 pub use supervised::{HISTORY_ID_VARIABLE, SUPERVISOR_PID_VARIABLE, is_supervised};
 pub use systemd::ServiceManager;
@@ -70,6 +70,7 @@ pub fn run(format: LogFormat, program: impl FnOnce(&LineQueue) -> u8) -> ExitCod
         return ExitCode::from(exit::CLEAN);
     }
     let queue = match ignore_user_signals()
+        .and_then(|()| reset_inherited_signals())
         .and_then(|()| LineQueue::with_format(io::stderr(), format))
     {
         Ok(queue) => queue,

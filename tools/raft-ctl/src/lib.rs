@@ -24,7 +24,7 @@ use raft_ctl_core::client_cache::ClientCache;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
 use raft_ctl_core::output::Output;
-use raft_ctl_core::{logger, output};
+use raft_ctl_core::{logger, output, signals};
 pub use raft_ctl_import::redis::rdb::fuzzing;
 
 /// The environment variable values that clap treats as true.
@@ -32,12 +32,16 @@ const TRUTHY_VALUES: &[&str] = &["1", "y", "yes", "t", "true", "on"];
 
 /// Parses the command line and runs the command.
 pub fn run() -> ExitCode {
+    let args: Vec<OsString> = std::env::args_os().collect();
+    if let Err(error) = signals::reset_inherited() {
+        error.report(wants_json(&args));
+        return error.exit_code().into();
+    }
     // `lock` and `elect` start this program again as a helper process, which has no ordinary
     // command line.
     if let Some(exit) = commands::run_as_watchdog().or_else(commands::run_as_lock_cleaner) {
         return exit;
     }
-    let args: Vec<OsString> = std::env::args_os().collect();
     let cli = match arguments::parse(args.clone()) {
         Ok(parsed) => parsed.print_warnings(),
         Err(error) => return report_parse_error(&error, &args).into(),

@@ -176,6 +176,14 @@ fn node_exits_are_detected_if_parent_ignores_sigchld() {
 }
 
 #[test]
+fn supervisor_and_nodes_stop_if_parent_blocks_signals() {
+    let cluster = Cluster::new(&ClusterSpec::default());
+    let mut supervisor = cluster.supervise(wrapped_raft_command(&["env", "--block-signal"]), &[]);
+    cluster.wait_for_leader();
+    supervisor.shut_down();
+}
+
+#[test]
 fn json_log_format_applies_to_every_line() {
     let cluster = Cluster::new(&ClusterSpec::default());
     let mut supervisor = start_supervisor(&cluster, &["--log-format", "json"]);

@@ -1,14 +1,20 @@
 //! Handles the signals that terminate a command.
 
 use std::io::{self, IsTerminal};
-use std::{fs, process, thread};
+use std::{process, thread};
 
 use raft_ops::daemon;
+pub use raft_ops::daemon::ignored_signals;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
 use signal_hook::iterator::Signals;
 
 use crate::error::CliError;
 use crate::exit::Exit;
+
+/// See [`daemon::reset_inherited_signals`].
+pub fn reset_inherited() -> Result<(), CliError> {
+    daemon::reset_inherited_signals().map_err(handler_error)
+}
 
 /// Calls `handler` on a dedicated thread for each signal that would otherwise terminate the
 /// process.
@@ -67,14 +73,4 @@ pub fn filter_for_nohup(signals: &[i32]) -> impl Iterator<Item = i32> {
     let mut ignored = ignored_signals();
     ignored.retain(|signal| [SIGHUP, SIGQUIT].contains(signal));
     signals.iter().copied().filter(move |signal| !ignored.contains(signal))
-}
-
-/// Returns the signals that this process inherited as ignored: `nohup` ignores SIGHUP, and a shell
-/// ignores SIGINT for the background jobs of a script. Installing a handler would override that.
-pub fn ignored_signals() -> Vec<i32> {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
-    // Bit N - 1 of the mask stands for signal N.
-    (1..=64).filter(|signal| mask >> (signal - 1) & 1 == 1).collect()
 }

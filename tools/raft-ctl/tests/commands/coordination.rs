@@ -391,6 +391,31 @@ fn command_exit_is_detected_when_sigchld_is_ignored() {
     }
 }
 
+#[test]
+fn signals_that_the_caller_blocks_or_ignores_still_end_command_and_lock() {
+    let cluster = FakeCluster::start(NodeBehavior::Healthy);
+    let sleep = ["--", "sh", "-c", "echo $$; exec sleep 600"];
+    for (name, option) in [("a", "--block-signal"), ("b", "--ignore-signal=TERM,CHLD")] {
+        let spawn =
+            |args: &[&[&str]]| spawn_and_read_line(&cluster, &["env", option], &args.concat());
+        let exit_code = |mut child: Child| {
+            wait_until("raft-ctl to exit", || child.try_wait().unwrap().is_some());
+            child.wait().unwrap().code()
+        };
+        let (holder, _) = spawn(&[&["lock", name, "--", "sh", "-c", "sleep 0.1; exit 7"]]);
+        assert_eq!(exit_code(holder), Some(7), "{option}");
+
+        let (holder, _) = spawn(&[&["elect", name, "ann"], &sleep]);
+        kill_process(Pid::from_child(&holder), Signal::TERM).unwrap();
+        assert_eq!(exit_code(holder), Some(143), "{option}");
+
+        let (mut holder, pid) = spawn(&[&["lock", name], &sleep]);
+        holder.kill().unwrap();
+        holder.wait().unwrap();
+        wait_until("the command to exit", || process_state(&pid).is_none());
+    }
+}
+
 /// Spawns a shell script with a new controlling terminal, and returns the terminal's master side.
 fn spawn_on_terminal(cluster: &FakeCluster, script: &str) -> (Child, File) {
     let (master, slave) = open_pty();

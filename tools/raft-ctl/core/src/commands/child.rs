@@ -1,12 +1,9 @@
-//! Spawns child processes, and ensures that their exit status can be collected.
+//! Spawns child processes, and interprets their exit status.
 
 use std::fmt::Display;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, ExitStatus};
-use std::sync::{Arc, Once};
 use std::time::Duration;
-
-use signal_hook::consts::SIGCHLD;
 
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -18,15 +15,7 @@ pub const CURRENT_EXE: &str = "/proc/self/exe";
 /// How often to check for signals and for the exit of a child process.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-static INSTALL_SIGCHLD_HANDLER: Once = Once::new();
-
 pub fn spawn(command: &mut Command) -> Result<Child, CliError> {
-    // If the parent process ignores SIGCHLD, this process inherits that, and the kernel discards
-    // exit statuses. Installing any handler overrides it. The child gets the default disposition.
-    INSTALL_SIGCHLD_HANDLER.call_once(|| {
-        // This fails only for signals that can't have a handler.
-        let _ = signal_hook::flag::register(SIGCHLD, Arc::default());
-    });
     command.spawn().map_err(|error| {
         let program = output::quote(command.get_program().as_encoded_bytes());
         CliError::local_io(format!("{program} can't be run"), error)
