@@ -13,7 +13,7 @@ const MASK: i64 = (1 << 62) - 1;
 /// A table can have more columns than the argument limit of an SQL function.
 const COLUMNS_PER_CALL: usize = 100;
 const DML_VERBS: [&str; 6] = ["insert", "update", "delete", "replace", "select", "with"];
-const SCHEMA: &str = "(SELECT * FROM sqlite_schema WHERE tbl_name NOT GLOB 'sqlite_*'
+pub(crate) const SCHEMA: &str = "(SELECT * FROM sqlite_schema WHERE tbl_name NOT GLOB 'sqlite_*'
     AND tbl_name NOT IN ('raft_bookmark', 'raft_checksum', 'raft_hash'))";
 
 /// Creates the checksum if it is missing, verifies it, and installs the triggers that update it.

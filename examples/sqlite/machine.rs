@@ -140,6 +140,11 @@ impl Machine for Sqlite {
         Ok(Box::new(iter::from_fn(move || next_chunk().transpose())))
     }
 
+    fn is_empty(&mut self) -> Result<bool, Error> {
+        let mut select = self.db.prepare(&format!("SELECT 1 FROM {}", checksum::SCHEMA))?;
+        Ok(!select.exists([])?)
+    }
+
     fn clear(&mut self) -> Result<(), Error> {
         // Closing the database discards its open batch.
         self.db = Connection::open_in_memory()?;

@@ -3,7 +3,7 @@
 //! An on-disk state machine stores a *bookmark* that identifies its last applied entry. It
 //! *resumes* if the log contains that entry and no snapshot is newer. Any other state machine is
 //! *rebuilt*: it is cleared, and loads the newest snapshot. A state machine is never modified
-//! before the data directory is locked.
+//! before the data directory is locked, nor if it had data before that directory existed.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -90,6 +90,9 @@ pub(super) fn prepare<D: Disk>(
     directory: &Path,
     can_resume: bool,
 ) -> Result<(), ExitReason> {
+    if let OpenOutcome::Empty(_) = outcome {
+        check_no_foreign_data(&*machine, disk, directory, can_resume)?;
+    }
     if can_resume && machine.bookmark().map_err(machine_error_to_exit)?.is_some() {
         machine.enable_bookmark(incarnation(outcome));
     }
@@ -119,6 +122,38 @@ pub(super) fn prepare<D: Disk>(
          `commit` and `bookmark`. If only the hash of the empty state has changed with this version \
          of the program, remove {}",
         directory.join(empty_hash::FILE_NAME).display()
+    )))
+}
+
+/// Rejects a state machine with data that the directory, which has no log, didn't give it. Nothing
+/// could rebuild that data.
+fn check_no_foreign_data<D: Disk>(
+    machine: &dyn MachineInstance,
+    disk: &D,
+    directory: &Path,
+    can_resume: bool,
+) -> Result<(), ExitReason> {
+    // A node with an in-memory log leaves data behind at each exit, but never a bookmark.
+    if !can_resume && has_bookmark(machine)? {
+        return Err(ExitReason::Configuration(
+            "the state machine's files belong to a node with a data directory, and \
+             InMemoryStorage would delete them; they weren't changed: remove StorageClass, or move \
+             the machine's files away"
+                .to_owned(),
+        ));
+    }
+    // A directory that has cleared the state machine before may have begun to restore a backup.
+    if !can_resume
+        || empty_hash::was_written(disk, directory).map_err(storage_error_to_exit)?
+        || machine.is_empty().map_err(machine_error_to_exit)?
+    {
+        return Ok(());
+    }
+    Err(ExitReason::Configuration(format!(
+        "the state machine has data, which a node with the new data directory {} would delete; \
+         that data wasn't changed: move the machine's files away, and load their contents with \
+         commands. If it has no data, implement `Machine::is_empty`",
+        directory.display()
     )))
 }
 

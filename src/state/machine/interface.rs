@@ -137,8 +137,25 @@ pub trait Machine: Send + 'static {
     /// snapshot, it is restored from the snapshot.
     fn snapshot(&mut self) -> Result<SnapshotChunks, Error>;
 
+    /// Whether the state machine stores no data. Otherwise a node with a new data directory exits,
+    /// instead of calling [`clear`](Machine::clear). Look at the data itself, which another program
+    /// may have written.
+    ///
+    /// The default is true for a state machine in memory, and for one whose snapshot has no bytes.
+    /// So implement this if the state machine is on disk, and even an empty snapshot has a header.
+    fn is_empty(&mut self) -> Result<bool, Error> {
+        if self.bookmark()?.is_some() {
+            for chunk in self.snapshot()? {
+                if !chunk?.is_empty() {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(true)
+    }
+
     /// Deletes the whole state, including the bookmark. The node calls this before a restore, and
-    /// whenever it starts without a usable bookmark, **including the very first startup**.
+    /// whenever it starts without a usable bookmark.
     fn clear(&mut self) -> Result<(), Error>;
 
     /// Restores the next complete chunk of a snapshot.

@@ -5,6 +5,7 @@
 use std::path::Path;
 
 use super::identity::replace_file;
+use crate::directory::layout::DirectoryLayout;
 use crate::disk::{ignore_not_found, read_small_file};
 use crate::{Disk, StorageError};
 
@@ -22,4 +23,12 @@ pub fn read<D: Disk>(disk: &D, directory: &Path) -> Result<Option<u128>, Storage
     let bytes = ignore_not_found(read_small_file(disk, &path, HEX_DIGITS as u64));
     let bytes = bytes.map_err(StorageError::disk("read", &path))?.unwrap_or_default();
     Ok(u128::from_str_radix(&String::from_utf8_lossy(&bytes), 16).ok())
+}
+
+/// Whether the hash was ever written, even if it has since been quarantined with the directory's
+/// other files.
+pub fn was_written<D: Disk>(disk: &D, directory: &Path) -> Result<bool, StorageError> {
+    let names = disk.list(directory).map_err(StorageError::disk("list", directory))?;
+    let quarantine = DirectoryLayout::new(directory).quarantine;
+    Ok(names.iter().any(|name| name == FILE_NAME || directory.join(name) == quarantine))
 }

@@ -120,6 +120,10 @@ impl Machine for Counter {
         Ok(self.value)
     }
 
+    fn is_empty(&mut self) -> Result<bool, Error> {
+        Ok(self.value == 0)
+    }
+
     fn clear(&mut self) -> Result<(), Error> {
         self.calls.record("clear");
         self.value = 0;

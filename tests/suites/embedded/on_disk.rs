@@ -7,7 +7,9 @@ use std::fs;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use raft_node::embedded::Node;
-use raft_node::machine::{Context, SerdeMachine};
+use raft_node::machine::{
+    Bookmark, BytesMut, Context, Error, Machine, SerdeMachine, SnapshotChunks,
+};
 use raft_sim::{Request, simulate_with};
 
 use crate::counter::Counter;
@@ -72,6 +74,57 @@ fn machine_is_untouched_if_data_directory_is_foreign_or_locked() {
     );
     assert_eq!(Node::start_with(options, second_counter).err().unwrap().code, 75);
     assert_eq!(calls.count("clear"), 0);
+}
+
+#[test]
+fn machine_of_a_durable_node_is_untouched_with_in_memory_log() {
+    let hosts = stopped_node_at_two();
+    let mut options = hosts.options(1);
+    options.set.push("Cluster.StorageClass=InMemoryStorage".to_owned());
+    assert_eq!(Node::start_with(options, hosts.open_counter(1)).err().unwrap().code, 78);
+    assert_eq!(hosts.open_counter(1).value, 2);
+}
+
+/// An on-disk state machine without `is_empty`, whose snapshot is its text.
+struct Text(&'static str);
+
+impl Machine for Text {
+    const NAME: &'static str = "text";
+    type Command<'a> = ();
+
+    fn decode(_: &[u8]) -> Result<(), Error> {
+        Ok(())
+    }
+    fn apply(&mut self, _: &Context<'_>, (): (), _: &mut BytesMut) -> Result<(), Error> {
+        Ok(())
+    }
+    fn bookmark(&mut self) -> Result<Option<Bookmark>, Error> {
+        Ok(Some(Vec::new()))
+    }
+    fn query(&mut self, _: &Context<'_>, _: &[u8], _: &mut BytesMut) -> Result<(), Error> {
+        Ok(())
+    }
+    fn snapshot(&mut self) -> Result<SnapshotChunks, Error> {
+        Ok(Box::new([Ok(Vec::new()), Ok(self.0.into())].into_iter()))
+    }
+    fn clear(&mut self) -> Result<(), Error> {
+        self.0 = "";
+        Ok(())
+    }
+    fn restore(&mut self, _: &Context<'_>, _: &[u8]) -> Result<(), Error> {
+        Ok(())
+    }
+}
+
+#[test]
+fn new_node_takes_a_machine_with_an_empty_snapshot_for_empty() {
+    let hosts = TestHosts::new(3);
+    let start = |text| Node::start_with(hosts.options(1), Text(text));
+    let error = start("the only copy").err().unwrap();
+    assert!(error.code == 78 && error.text.contains("Machine::is_empty"), "{error}");
+    start("").unwrap().shut_down().unwrap();
+    // The node still has no log, but the machine is now its own.
+    start("a part of a backup").unwrap().shut_down().unwrap();
 }
 
 #[test]

@@ -129,6 +129,21 @@ fn database_survives_restarts_and_loss_of_its_files() {
     node.shut_down().unwrap();
 }
 
+#[test]
+fn new_node_rejects_an_existing_database_and_keeps_it() {
+    let hosts = TestHosts::new(1);
+    let directory = hosts.data_dir(1).join("machine");
+    fs::create_dir_all(&directory).unwrap();
+    let open = || Connection::open(directory.join("db.sqlite")).unwrap();
+    open().execute_batch(&ACCOUNTS_SETUP.join(";")).unwrap();
+    // A service manager tries again, when the data directory already exists.
+    for _ in 0..2 {
+        let result = Node::start_with(hosts.options(1), Sqlite::open(&directory).unwrap());
+        let balance = open().query_row("SELECT balance FROM accounts", [], |row| row.get(0));
+        assert_eq!((balance, result.err().map(|error| error.code)), (Ok(100), Some(78)));
+    }
+}
+
 const ACCOUNTS_SETUP: [&str; 2] = [
     "CREATE TABLE accounts (name UNIQUE, balance)",
     "INSERT INTO accounts VALUES ('annabel', 100)",

@@ -137,6 +137,7 @@ pub trait MachineInstance: Any + Send + Sync {
     fn without_data(self: Arc<Self>, common: CommonState) -> MachineState;
     fn loader(self: Arc<Self>) -> Box<dyn DynLoader>;
     fn trial_instance(&self) -> Option<MachineType>;
+    fn is_empty(&self) -> Result<bool, MachineError>;
     /// Clears the state machine, and returns its hash.
     fn clear(self: Arc<Self>) -> Result<u128, Error>;
     /// `None` for an in-memory state machine.
@@ -171,6 +172,10 @@ impl<M: machine::Machine> MachineInstance for SharedMachine<M> {
 
     fn trial_instance(&self) -> Option<MachineType> {
         M::trial_instance().map(MachineType::custom)
+    }
+
+    fn is_empty(&self) -> Result<bool, MachineError> {
+        self.call("tell whether it is empty", M::is_empty)
     }
 
     fn clear(self: Arc<Self>) -> Result<u128, Error> {
