@@ -42,22 +42,22 @@
 pub use raft_client::ClientAuthFiles;
 #[doc(no_inline)]
 pub use raft_client::ConnectionError;
+#[doc(inline)]
+pub use raft_client::{
+    AcquireError, Attempt, AttemptResult, CachedResponse, Client, ClientAuth, ClientAuthError,
+    ClientError, ClientSetup, CommandResult, Endpoint, EndpointError, EventDetails,
+    IncrementResult, InspectedKey, InspectedPages, InspectedRange, InspectedSession,
+    InspectionResult, IntoClientSetup, KeyDetails, KeyEvent, KeyEventKind, KeyExpiry, Lock,
+    LockWaiter, NamedSessions, NodeInfo, Options, Page, Pages, Pipeline, PipelineResponse,
+    ReadResponse, Record, RejectedError, RejectionReason, ScanInterruptedError, SequenceOutcome,
+    StepResult, SwapResult, Ticket, TransactionResult, UnknownOutcomeError, UnknownOutcomeReason,
+    Value, Watch, WatchBatch, WatchError, WriteResponse, WriteResult, holder, query_each_node,
+    rules, survey, survey_with,
+};
 #[cfg(feature = "tokio")]
 #[doc(inline)]
 pub use raft_client::{
     AsyncClient, AsyncPages, AsyncWatch, IntoKeyRange, KeyGuard, LockGuard, WatchStart, WatchUpdate,
-};
-#[doc(inline)]
-pub use raft_client::{
-    Attempt, AttemptResult, CachedResponse, Client, ClientAuth, ClientAuthError, ClientError,
-    ClientSetup, CommandResult, Endpoint, EndpointError, EventDetails, IncrementResult,
-    InspectedKey, InspectedPages, InspectedRange, InspectedSession, InspectionResult,
-    IntoClientSetup, KeyDetails, KeyEvent, KeyEventKind, KeyExpiry, Lock, LockWaiter,
-    NamedSessions, NodeInfo, Options, Page, Pages, Pipeline, PipelineResponse, ReadResponse,
-    Record, RejectedError, RejectionReason, ScanInterruptedError, SequenceOutcome, StepResult,
-    SwapResult, Ticket, TransactionResult, UnknownOutcomeError, UnknownOutcomeReason, Value, Watch,
-    WatchBatch, WatchError, WriteResponse, WriteResult, holder, query_each_node, rules, survey,
-    survey_with,
 };
 #[cfg(feature = "history")]
 #[doc(inline)]

@@ -55,6 +55,7 @@ pub use blocking::watch::Watch;
 pub use connection::channel::NodeInfo;
 pub use connection::{ConnectionError, ReplyReader};
 pub use dispatcher::{DialRequest, Dispatcher, WriteLimit};
+pub use lock_queue::AcquireError;
 pub use options::Options;
 #[cfg(feature = "tls")]
 pub use raft_net::tls;

@@ -24,6 +24,18 @@ const WAITER_ID_DIGITS: usize = 16;
 /// waiter.
 const MAX_CANDIDATES: usize = 32;
 
+/// Why a call has returned without the lock.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum AcquireError {
+    /// Another client holds the lock, or is ahead in its queue.
+    #[error("the lock wasn't acquired, because another client holds it")]
+    Held,
+    /// The cluster is unavailable, or the place in the queue was lost.
+    #[error(transparent)]
+    Failed(#[from] ClientError),
+}
+
 /// The keys of one lock.
 #[derive(Clone, Debug)]
 pub(crate) struct LockQueue {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{AsyncClient, KeyGuard};
 use crate::lock_queue::HolderSearch;
-use crate::{ClientError, Record};
+use crate::{AcquireError, ClientError, Record};
 
 /// A lock that is held. It renews itself, and is released when dropped. See [`AsyncClient::lock`].
 ///
@@ -115,15 +115,17 @@ impl AsyncClient {
         Ok(LockGuard { key: KeyGuard::new(handle, self) })
     }
 
-    /// Like [`AsyncClient::lock`], but returns `None` if the lock is held or has other waiters.
-    pub async fn try_lock(
+    /// Like [`AsyncClient::lock`], but fails with [`AcquireError::Held`] if the lock is held or has
+    /// other waiters.
+    #[doc(alias = "try_lock")]
+    pub async fn try_to_lock(
         &self,
         name: impl AsRef<[u8]>,
         value: impl AsRef<[u8]>,
         ttl: Duration,
-    ) -> Result<Option<LockGuard>, ClientError> {
+    ) -> Result<LockGuard, AcquireError> {
         let handle = self.inner.keeper.try_lock(name.as_ref(), value.as_ref(), ttl).await?;
-        Ok(handle.map(|handle| LockGuard { key: KeyGuard::new(handle, self) }))
+        Ok(LockGuard { key: KeyGuard::new(handle.ok_or(AcquireError::Held)?, self) })
     }
 
     /// Reads the holder of the lock `name`, as [`holder`](crate::holder) does.

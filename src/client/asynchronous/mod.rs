@@ -30,9 +30,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-#[cfg(feature = "history")]
-use raft_model::Index;
-use raft_model::{NodeId, Time};
+use raft_model::{Index, NodeId, Time};
 use raft_state::kv::{
     Command, ExpectedState, ExpiryPolicy, Operation, Query, Response, Scan, SessionHeader,
     Transaction,
@@ -54,6 +52,7 @@ use self::task::{Job, MAX_PENDING_REQUESTS, Responder};
 pub use self::watch::{AsyncWatch, IntoKeyRange, WatchStart, WatchUpdate};
 #[cfg(feature = "history")]
 use super::blocking::history::{HistoryCollector, KeyHistory, ValueAt, value_at};
+use super::blocking::inspection::{inspected_values, inspection_of, key_ranges};
 use super::blocking::keys::{
     extract_existed, extract_increment, extract_swap, extract_values, extract_version,
 };
@@ -63,14 +62,12 @@ use super::dispatcher::MemberList;
 use super::keeper::Keeper;
 use super::request::arguments::check_query;
 use super::request::outcome::response_decoder;
+use super::request::reply_limits::ReplyLimits;
 use super::session::reopen::{ReopenState, SessionDependency};
 use super::{
     ClientError, ClientRequest, ClientSetup, IncrementResult, Options, Page, ReadResponse,
     RejectionReason, SwapResult, TransactionResult, UnknownOutcomeReason, Value, WriteResponse,
 };
-
-/// The `max_buffered_bytes` value that buffers the whole response, regardless of its size.
-const NO_BUFFER_LIMIT: usize = usize::MAX;
 
 /// An async client for tokio, with the same outcomes as [`Client`](super::Client). Requires the
 /// `tokio` feature, and a runtime with I/O and time enabled.
@@ -250,17 +247,21 @@ impl AsyncClient {
         .await
     }
 
-    /// Reads several keys at a single index.
-    ///
-    /// **The result may be shorter than `keys`.** It covers as many keys as fit into one reply of
-    /// about 1 MiB, and at least one. Compare the lengths, and read the remaining keys with another
-    /// call.
+    /// Reads up to 1,024 keys at a single index. The result has one element for each key.
     pub async fn get(
         &self,
         keys: &[&[u8]],
     ) -> Result<ReadResponse<Vec<Option<Value>>>, ClientError> {
-        let query = Query::Get { keys: keys.to_vec() };
-        self.query_store(&query, |response| extract_values(response, keys.len())).await
+        let (deadline, query) = (self.deadline(), Query::Get { keys: keys.to_vec() });
+        let first =
+            self.query_store(&query, |response| extract_values(response, keys.len())).await?;
+        if first.answer.len() == keys.len() {
+            return Ok(first);
+        }
+        // Further gets would see later states, whereas all pages of an inspection show one.
+        let ranges = key_ranges(keys);
+        let inspected = Box::pin(self.inspect(&inspection_of(&ranges), deadline)).await?;
+        inspected_values(inspected, keys.len())
     }
 
     /// Reads one page of keys. [`AsyncClient::pages`] reads all of them, at a single index.
@@ -441,7 +442,21 @@ impl AsyncClient {
         request: ClientRequest,
         max_buffered_bytes: usize,
     ) -> Result<(ReplyBody, RemainingParts), ClientError> {
-        self.submit(request, None, self.deadline(), max_buffered_bytes).await
+        let limits = ReplyLimits { max_buffered_bytes, ..ReplyLimits::NONE };
+        self.submit(request, None, self.deadline(), limits).await
+    }
+
+    /// Like `execute`, for a stale read of a state that includes the entry `min_read_index`. The
+    /// client tries each node once, and stays with the first that has such a state. If none has,
+    /// the read is rejected for the lack of a leader.
+    #[doc(hidden)]
+    pub async fn execute_at_least(
+        &self,
+        request: ClientRequest,
+        min_read_index: Index,
+    ) -> Result<ReplyBody, ClientError> {
+        let limits = ReplyLimits { min_read_index, ..ReplyLimits::NONE };
+        Ok(self.submit(request, None, self.deadline(), limits).await?.0)
     }
 
     /// Executes a request for which the task needn't hold a sequence number.
@@ -450,7 +465,7 @@ impl AsyncClient {
         request: ClientRequest,
         deadline: Time,
     ) -> Result<ReplyBody, ClientError> {
-        let (reply, _) = self.submit(request, None, deadline, NO_BUFFER_LIMIT).await?;
+        let (reply, _) = self.submit(request, None, deadline, ReplyLimits::NONE).await?;
         Ok(reply)
     }
 
@@ -461,12 +476,12 @@ impl AsyncClient {
         request: ClientRequest,
         seq: Option<Arc<SequenceGuard>>,
         deadline: Time,
-        max_buffered_bytes: usize,
+        limits: ReplyLimits,
     ) -> Result<(ReplyBody, RemainingParts), ClientError> {
         let has_effect = request.has_effect();
         let (result_tx, result_rx) = oneshot::channel();
         let responder = Responder { result_tx, seq };
-        let job = Job { request, deadline, max_buffered_bytes, responder };
+        let job = Job { request, deadline, limits, responder };
         let is_queued = self.with_deadline(deadline, self.inner.job_tx.send(job)).await?.is_ok();
         match result_rx.await {
             Ok(result) => result,

@@ -7,8 +7,9 @@ use raft_wire::ReplyBody;
 use tokio::sync::Mutex;
 
 use super::sequence_window::SequenceWindow;
-use super::{AsyncClient, MakeRequest, NO_BUFFER_LIMIT, SequenceGuard};
+use super::{AsyncClient, MakeRequest, SequenceGuard};
 use crate::request::rejection::is_command_result;
+use crate::request::reply_limits::ReplyLimits;
 use crate::session::managed::SessionFreshness;
 use crate::session::reopen::{SessionDependency, is_orphaned_write};
 use crate::{ClientError, ClientRequest, RejectionReason, UnknownOutcomeReason};
@@ -137,7 +138,7 @@ impl AsyncClient {
         *slot = Some(SentWrite { request: make_request(None)?, state });
         window.reopen_state().add_dependency(dependency);
         let mut retirement = Retirement { window, is_due: true };
-        let result = self.submit(request, Some(seq), deadline, NO_BUFFER_LIMIT).await;
+        let result = self.submit(request, Some(seq), deadline, ReplyLimits::NONE).await;
         retirement.is_due = matches!(result, Err(ClientError::Unknown(_)));
         let result = result.map(|(reply, _)| reply);
         window.freshness().record(sent_at, &result);

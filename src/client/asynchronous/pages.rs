@@ -1,13 +1,19 @@
-//! The async client's scan of many pages.
+//! The async client's reads of many pages.
 
-use raft_state::kv::{Query, Scan};
+use raft_model::Time;
+use raft_state::kv::{Inspection, Query, Scan};
 use raft_wire::{Consistency, ReplyBody};
 
 use super::{AsyncClient, RemainingParts};
+use crate::blocking::inspection::{InspectionBuilder, InspectionProgress};
 use crate::blocking::pages::decode_page;
 use crate::request::arguments::check_query;
 use crate::request::outcome::response_decoder;
-use crate::{AttemptResult, ClientError, ClientRequest, Page, ReadResponse, ScanInterruptedError};
+use crate::request::reply_limits::ReplyLimits;
+use crate::{
+    AttemptResult, ClientError, ClientRequest, InspectionResult, Page, ReadResponse,
+    ScanInterruptedError,
+};
 
 /// The pages of a scan. See [`AsyncClient::pages`].
 #[derive(Debug)]
@@ -61,11 +67,41 @@ impl AsyncClient {
         } else {
             // The caller sets the pace of a long scan, so it starts over on a connection of its own.
             let request = ClientRequest::pages(scan, consistency)?;
-            let scanner = self.with_new_connection();
-            let (reply, remaining) = scanner.submit(request, None, deadline, 0).await?;
+            let (reply, remaining) = self.start_stream(request, deadline).await?;
             PageSource::Connection { first_reply: Some(reply), remaining }
         };
         Ok(AsyncPages { source: Some(source), cursor: scan.cursor().to_vec() })
+    }
+
+    /// Reads all pages of an inspection, and starts over if the node can't send them all.
+    pub(super) async fn inspect(
+        &self,
+        inspection: &Inspection<'_>,
+        deadline: Time,
+    ) -> Result<ReadResponse<InspectionResult>, ClientError> {
+        let request = ClientRequest::inspection(inspection, self.options().consistency)?;
+        loop {
+            let (first, mut remaining) = self.start_stream(request.clone(), deadline).await?;
+            let (mut reply, mut builder) = (Ok(first), InspectionBuilder::default());
+            while let Ok(body) = reply {
+                match builder.add_reply(body)? {
+                    InspectionProgress::Complete(response) => return Ok(response),
+                    InspectionProgress::Incomplete => {}
+                    InspectionProgress::Interrupted => break,
+                }
+                reply = self.with_deadline(deadline, remaining.next_reply()).await?;
+            }
+        }
+    }
+
+    /// Sends a request on a connection of its own, and returns its first reply.
+    async fn start_stream(
+        &self,
+        request: ClientRequest,
+        deadline: Time,
+    ) -> Result<(ReplyBody, RemainingParts), ClientError> {
+        let limits = ReplyLimits { max_buffered_bytes: 0, ..ReplyLimits::NONE };
+        self.with_new_connection().submit(request, None, deadline, limits).await
     }
 }
 

@@ -22,6 +22,7 @@ use super::sequence_window::SequenceGuard;
 use crate::clock::Clock;
 use crate::connection::dial::dial;
 use crate::keeper::Keeper;
+use crate::request::reply_limits::ReplyLimits;
 use crate::request::tracker::RequestTracker;
 use crate::request::watch_call::is_cluster_replaced;
 use crate::{ClientError, ClientRequest, Connection, DialRequest, Dispatcher};
@@ -35,8 +36,7 @@ pub(super) const MAX_PENDING_REQUESTS: usize = 1024;
 pub(super) struct Job {
     pub(super) request: ClientRequest,
     pub(super) deadline: Time,
-    /// See [`RequestTracker::max_buffered_bytes`].
-    pub(super) max_buffered_bytes: usize,
+    pub(super) limits: ReplyLimits,
     pub(super) responder: Responder,
 }
 
@@ -90,10 +90,10 @@ pub(super) async fn serve(
             count = job_rx.recv_many(&mut new_jobs, capacity), if has_clients && capacity > 0 => {
                 // `recv_many` returns 0 only after the last sender was dropped.
                 has_clients = count > 0;
-                for Job { request, deadline, max_buffered_bytes, responder } in new_jobs.drain(..) {
+                for Job { request, deadline, limits, responder } in new_jobs.drain(..) {
                     let options = &dispatcher.options;
                     let mut tracker = RequestTracker::new(request, options, deadline, options.timeout);
-                    tracker.max_buffered_bytes = max_buffered_bytes;
+                    tracker.limits = limits;
                     tracker.owns_seq = responder.seq.is_some();
                     dispatcher.enqueue(tracker, responder);
                 }

@@ -8,10 +8,11 @@ use raft_state::kv::{Command, Operation, Response, SessionHeader};
 use raft_wire::ReplyBody;
 
 use super::sequence_window::{SequenceGuard, SequenceWindow};
-use super::{AsyncClient, ClientMode, MakeRequest, NO_BUFFER_LIMIT};
+use super::{AsyncClient, ClientMode, MakeRequest};
 use crate::request::arguments::check_operation;
 use crate::request::outcome::response_decoder;
 use crate::request::rejection::held_back_reason;
+use crate::request::reply_limits::ReplyLimits;
 use crate::session::reopen::{SessionDependency, is_orphaned_write};
 use crate::{ClientError, ClientRequest, WriteResponse};
 
@@ -74,7 +75,7 @@ impl AsyncClient {
         let request = make_request(Some(guard.session_header()))?;
         window.reopen_state().add_dependency(dependency);
         let (reply, _) =
-            self.submit(request, Some(Arc::new(guard)), deadline, NO_BUFFER_LIMIT).await?;
+            self.submit(request, Some(Arc::new(guard)), deadline, ReplyLimits::NONE).await?;
         Ok(reply)
     }
 

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use raft_model::{DecodeError, Index, LogId, LogTime};
-use raft_state::kv::{self, Inspection};
+use raft_state::kv::{self, Inspection, KeyRange, RangeQuery};
 use raft_wire::{Consistency, ReplyBody};
 
 use crate::request::ClientRequest;
-use crate::{Client, ClientError, KeyExpiry, ReadResponse, RejectionReason};
+use crate::request::outcome::UNEXPECTED_RESPONSE;
+use crate::{Client, ClientError, KeyExpiry, ReadResponse, RejectionReason, Value};
 
 /// The result of an inspection, read at a single log entry.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -25,7 +26,7 @@ pub struct InspectionResult {
 /// The inspection result for one key range.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct InspectedRange {
-    /// The keys, in order: all, or as many as the [`RangeQuery`](raft_state::kv::RangeQuery) allows.
+    /// The keys, in order: all, or as many as the [`RangeQuery`] allows.
     pub keys: Vec<InspectedKey>,
     /// Whether the range has more keys.
     pub has_more: bool,
@@ -108,24 +109,10 @@ impl Client {
                 let mut reply = Ok(client.execute(request.clone())?);
                 let mut builder = InspectionBuilder::default();
                 while let Ok(body) = reply {
-                    let is_last = matches!(body, ReplyBody::Answer { .. });
-                    let (ReplyBody::Part { read_index, log_time, heard_ago, answer }
-                    | ReplyBody::Answer { read_index, log_time, heard_ago, answer }) = body
-                    else {
-                        break;
-                    };
-                    if let Err(error) = builder.add_page(&answer) {
-                        let rejection =
-                            ClientError::rejected(RejectionReason::Answer(error), Vec::new());
-                        return client.disconnect_if_unreadable(Err(rejection));
-                    }
-                    if is_last {
-                        return Ok(ReadResponse {
-                            read_index,
-                            log_time,
-                            heard_ago,
-                            answer: builder.result,
-                        });
+                    match client.disconnect_if_unreadable(builder.add_reply(body))? {
+                        InspectionProgress::Complete(response) => return Ok(response),
+                        InspectionProgress::Incomplete => {}
+                        InspectionProgress::Interrupted => break,
                     }
                     reply = client.next_streamed_reply();
                 }
@@ -136,9 +123,50 @@ impl Client {
     }
 }
 
+/// One range for each key.
+pub(crate) fn key_ranges(keys: &[&[u8]]) -> Vec<KeyRange> {
+    keys.iter().map(|key| KeyRange::key(key)).collect()
+}
+
+/// The inspection of all keys and values in these ranges.
+pub(crate) fn inspection_of(ranges: &[KeyRange]) -> Inspection<'_> {
+    let queries =
+        ranges.iter().map(|range| RangeQuery::new(range.start(), range.end().unwrap_or_default()));
+    Inspection { ranges: queries.collect(), sessions: Vec::new() }
+}
+
+/// Converts the inspection of `key_count` [`key_ranges`] to the result of a get.
+pub(crate) fn inspected_values(
+    response: ReadResponse<InspectionResult>,
+    key_count: usize,
+) -> Result<ReadResponse<Vec<Option<Value>>>, ClientError> {
+    let ReadResponse { read_index, log_time, heard_ago, answer } = response;
+    if answer.ranges.len() != key_count {
+        return Err(unreadable(UNEXPECTED_RESPONSE));
+    }
+    let to_value = |mut range: InspectedRange| {
+        let InspectedKey { value, version, mod_index, .. } = range.keys.pop()?;
+        Some(Value { value: value.unwrap_or_default(), version, mod_index })
+    };
+    let answer = answer.ranges.into_iter().map(to_value).collect();
+    Ok(ReadResponse { read_index, log_time, heard_ago, answer })
+}
+
+fn unreadable(error: DecodeError) -> ClientError {
+    ClientError::rejected(RejectionReason::Answer(error), Vec::new())
+}
+
+/// The state of an inspection after a reply.
+pub(crate) enum InspectionProgress {
+    Complete(ReadResponse<InspectionResult>),
+    Incomplete,
+    /// The node sends no further pages.
+    Interrupted,
+}
+
 /// Assembles an inspection result from its pages.
 #[derive(Default)]
-struct InspectionBuilder {
+pub(crate) struct InspectionBuilder {
     result: InspectionResult,
     /// The range that is still being received.
     current_range: InspectedRange,
@@ -147,6 +175,21 @@ struct InspectionBuilder {
 }
 
 impl InspectionBuilder {
+    pub(crate) fn add_reply(&mut self, body: ReplyBody) -> Result<InspectionProgress, ClientError> {
+        let is_last = matches!(body, ReplyBody::Answer { .. });
+        let (ReplyBody::Part { read_index, log_time, heard_ago, answer }
+        | ReplyBody::Answer { read_index, log_time, heard_ago, answer }) = body
+        else {
+            return Ok(InspectionProgress::Interrupted);
+        };
+        self.add_page(&answer).map_err(unreadable)?;
+        if !is_last {
+            return Ok(InspectionProgress::Incomplete);
+        }
+        let answer = std::mem::take(&mut self.result);
+        Ok(InspectionProgress::Complete(ReadResponse { read_index, log_time, heard_ago, answer }))
+    }
+
     #[deny(clippy::wildcard_enum_match_arm)]
     fn add_page(&mut self, page: &[u8]) -> Result<(), DecodeError> {
         let page = kv::InspectedPage::decode(page)?;

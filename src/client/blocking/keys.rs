@@ -3,6 +3,7 @@
 
 use raft_state::kv::{ExpectedState, ExpiryPolicy, Operation, Query, Response, Scan, Transaction};
 
+use super::inspection::{inspected_values, inspection_of, key_ranges};
 use crate::request::arguments::check_operation;
 use crate::request::outcome::response_decoder;
 use crate::session::reopen::SessionDependency;
@@ -45,16 +46,30 @@ impl Client {
 
     /// Reads one key. The result is `None` if the key doesn't exist.
     pub fn get_one(&mut self, key: &[u8]) -> Result<ReadResponse<Option<Value>>, ClientError> {
-        let ReadResponse { read_index, log_time, heard_ago, mut answer } = self.get(&[key])?;
+        let ReadResponse { read_index, log_time, heard_ago, mut answer } =
+            self.get_first(&[key])?;
         Ok(ReadResponse { read_index, log_time, heard_ago, answer: answer.pop().flatten() })
     }
 
-    /// Reads several keys at a single index.
-    ///
-    /// **The result may be shorter than `keys`.** It covers as many keys as fit into one reply of
-    /// about 1 MiB, and at least one. Compare the lengths, and read the remaining keys with another
-    /// call.
+    /// Reads up to 1,024 keys at a single index. The result has one element for each key.
     pub fn get(&mut self, keys: &[&[u8]]) -> Result<ReadResponse<Vec<Option<Value>>>, ClientError> {
+        self.with_shared_deadline(|client| {
+            let first = client.get_first(keys)?;
+            if first.answer.len() == keys.len() {
+                return Ok(first);
+            }
+            // Further gets would see later states, whereas all pages of an inspection show one.
+            let ranges = key_ranges(keys);
+            inspected_values(client.inspect(&inspection_of(&ranges))?, keys.len())
+        })
+    }
+
+    /// Like [`Client::get`], but reads only the keys that fit into one reply, and at least one.
+    #[doc(hidden)]
+    pub fn get_first(
+        &mut self,
+        keys: &[&[u8]],
+    ) -> Result<ReadResponse<Vec<Option<Value>>>, ClientError> {
         self.query_store(&Query::Get { keys: keys.to_vec() }, |response| {
             extract_values(response, keys.len())
         })

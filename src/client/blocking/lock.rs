@@ -14,7 +14,7 @@ use crate::clock::Clock;
 use crate::keeper::{Keeper, ManualLock, Turn, WaiterHandle, WaiterTiming, first_of};
 use crate::lock_queue::{HolderSearch, LockQueue};
 use crate::request::watch_call::is_cluster_replaced;
-use crate::{Client, ClientError, ClientSetup, Options, Record};
+use crate::{AcquireError, Client, ClientError, ClientSetup, Options, Record};
 
 /// The delay before a waiter is checked again, if no node responded.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -26,11 +26,11 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// session `lock-ID` is open. Other keys under the name are ignored. Waiters are ordered by when
 /// their keys were written.
 ///
-/// Each waiter has its own session, which [`Lock::acquire`] keeps alive while it waits. The holder
-/// must call [`Lock::renew`] regularly; otherwise its key expires, and the next client gets the
-/// lock. Dropping a `Lock` leaves the queue in the background, unless it was acquired: then it stays
-/// taken until its TTL ends. All locks with the same options and credentials share two threads and
-/// two connections.
+/// Each waiter has its own session, which [`Lock::acquire_within`] keeps alive while it waits. The
+/// holder must call [`Lock::renew`] regularly; otherwise its key expires, and the next client gets
+/// the lock. Dropping a `Lock` leaves the queue in the background, unless it was acquired: then it
+/// stays taken until its TTL ends. All locks with the same options and credentials share two threads
+/// and two connections.
 ///
 /// **A lock can be lost while it is held**, because the client didn't reach the cluster in time or
 /// its key was deleted. [`Lock::renew`] then fails. To detect a deleted key immediately, monitor
@@ -45,18 +45,18 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// ```
 /// # use raft_test_cluster::lone_node;
 /// use std::time::Duration;
-/// use raft_node::client::{Endpoint, Lock, Options};
+/// use raft_node::client::{AcquireError, Endpoint, Lock, Options};
 ///
 /// let endpoint = Endpoint::parse("127.0.0.1:3111")?;
 /// # let endpoint = Endpoint::parse(&lone_node::start().0.to_string())?;
 /// let options = Options::new(vec![endpoint]);
 /// let ttl = Duration::from_secs(10);
 /// let mut lock = Lock::enqueue(options.clone(), b"printer", b"", ttl)?;
-/// assert!(lock.acquire(Duration::from_secs(5))?);
+/// lock.acquire_within(Duration::from_secs(5))?;
 /// let mut other = Lock::enqueue(options, b"printer", b"", ttl)?;
-/// assert!(!other.acquire(Duration::ZERO)?);
+/// assert!(matches!(other.acquire_within(Duration::ZERO), Err(AcquireError::Held)));
 /// lock.release()?;
-/// assert!(other.acquire(Duration::from_secs(5))?);
+/// other.acquire_within(Duration::from_secs(5))?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Debug)]
@@ -109,21 +109,19 @@ impl Lock {
         self.alive_until = deadline.unwrap_or(self.alive_until.min(Instant::now()));
     }
 
-    /// Waits up to `max_wait` for the lock, renewing the waiter in the meantime. Returns whether
-    /// the client holds the lock.
-    ///
-    /// **Check the result.** `lock.acquire(wait)?;` compiles, and goes on without the lock if the
-    /// time runs out.
+    /// Waits up to `max_wait` for the lock, renewing the waiter in the meantime.
     ///
     /// # Errors
     ///
-    /// The same as for [`Lock::renew`].
-    pub fn acquire(&mut self, max_wait: Duration) -> Result<bool, ClientError> {
+    /// [`AcquireError::Held`] if the time has run out. The waiter keeps its place, so you can call
+    /// this again. The other errors are those of [`Lock::renew`].
+    #[doc(alias = "acquire")]
+    pub fn acquire_within(&mut self, max_wait: Duration) -> Result<(), AcquireError> {
         let deadline = Instant::now().checked_add(max_wait);
         let timeout = (!max_wait.is_zero()).then(|| passed(deadline));
         let result = block_on(deadline, self.inner.acquire(timeout));
         self.update_deadline();
-        result
+        result?.then_some(()).ok_or(AcquireError::Held)
     }
 
     /// Checks that the waiter still exists, and extends it, and thus the lock, by another TTL.
@@ -210,7 +208,7 @@ impl Lock {
 /// let options = Options::new(vec![endpoint]);
 /// let ttl = Duration::from_secs(60);
 /// let mut lock = Lock::enqueue(options.clone(), b"printer", b"", ttl)?;
-/// assert!(lock.acquire(Duration::from_secs(5))?);
+/// lock.acquire_within(Duration::from_secs(5))?;
 ///
 /// let (mut waiter, is_lost) = (lock.waiter(), Arc::new(AtomicBool::new(false)));
 /// let flag = Arc::clone(&is_lost);

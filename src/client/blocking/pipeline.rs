@@ -100,6 +100,7 @@ impl Pipeline {
 
     /// Submits a write, which is sent by the next [`Pipeline::receive`] or [`Pipeline::flush`].
     /// Returns `None` if the pipeline is full; call [`Pipeline::receive`] first.
+    #[must_use = "`None` means that the pipeline is full, and that the write was discarded"]
     pub fn submit(&mut self, operation: &Operation<'_>) -> Option<Ticket> {
         self.submit_with(SessionDependency::from_operation(operation), |session| {
             ClientRequest::command(&Command::Change { session, operation: *operation })
@@ -109,6 +110,7 @@ impl Pipeline {
     /// Like [`Pipeline::submit`], with a command of the state machine `M`. [`Pipeline::receive_reply`]
     /// returns its outcome.
     #[cfg(feature = "serde")]
+    #[must_use = "`None` means that the pipeline is full, and that the write was discarded"]
     pub fn propose<M: SerdeMachine>(&mut self, command: &M::Command) -> Option<Ticket> {
         self.submit_with(SessionDependency::None, |session| {
             ClientRequest::propose(session, M::NAME, &to_cbor(command)?)
@@ -117,6 +119,7 @@ impl Pipeline {
 
     /// Like `propose`, for a state machine with its own encoding. [`Pipeline::receive_bytes`]
     /// returns the outcome.
+    #[must_use = "`None` means that the pipeline is full, and that the write was discarded"]
     pub fn propose_bytes(&mut self, machine: &str, command: &[u8]) -> Option<Ticket> {
         self.submit_with(SessionDependency::Opaque, |session| {
             ClientRequest::propose(session, machine, command)

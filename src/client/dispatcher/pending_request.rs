@@ -60,7 +60,7 @@ impl<T> PendingRequest<T> {
     /// Whether `body` is a part that makes the response too large to buffer.
     pub(super) fn exceeds_join_limit(&self, body: &ReplyBody) -> bool {
         let ReplyBody::Part { answer, .. } = body else { return false };
-        self.partial_response.len() + answer.len() > self.tracker.max_buffered_bytes
+        self.partial_response.len() + answer.len() > self.tracker.limits.max_buffered_bytes
     }
 
     /// Joins the parts of a Redis or etcd response, and returns `None` while more are expected. Any

@@ -5,6 +5,7 @@ pub(super) mod arguments;
 pub(super) mod call;
 pub(super) mod outcome;
 pub(super) mod rejection;
+pub(super) mod reply_limits;
 pub(super) mod tracker;
 pub(super) mod watch_call;
 

@@ -18,6 +18,7 @@ use super::rejection::{
     HELD_BACK, held_back_reason, is_command_result, is_final_rejection, parse_leader_hint,
     should_retry_same_node,
 };
+use super::reply_limits::ReplyLimits;
 use crate::connection::{ConnectError, ConnectionLostError};
 use crate::routing::leader_finder::{CONNECT_TIMEOUT, FinderStep, LeaderFinder};
 use crate::session::reopen::SessionDependency;
@@ -62,9 +63,7 @@ pub(crate) struct RequestTracker {
     /// Whether the node has reported that it is still executing the current attempt after a long
     /// time.
     pub(crate) is_long_running: bool,
-    /// The buffering limit for a multi-part response. Beyond it, the request completes and takes
-    /// over the connection to read the rest.
-    pub(crate) max_buffered_bytes: usize,
+    pub(crate) limits: ReplyLimits,
     /// The last rejection of the request by a node.
     last_rejection: Option<(RejectionCode, String)>,
     /// The target of the most recent leader hint.
@@ -117,7 +116,7 @@ impl RequestTracker {
             attempts: Vec::new(),
             unknown_reason: None,
             is_long_running: false,
-            max_buffered_bytes: usize::MAX,
+            limits: ReplyLimits::NONE,
             last_rejection: None,
             hinted_leader: None,
             last_overload: None,
@@ -314,6 +313,12 @@ impl RequestTracker {
                 self.first_retained_index =
                     self.first_retained_index.into_iter().chain([first]).min();
                 AttemptDecision::Retry(RetryTarget::OtherNode(None))
+            }
+            // Another node may be further, but without a leader none will catch up.
+            ReplyBody::Answer { read_index, .. } if read_index < self.limits.min_read_index => {
+                self.retries_until_deadline = false;
+                let text = format!("the node has applied only the entries up to {read_index}");
+                self.on_rejected(finder, endpoint, RejectionCode::NoLeader, None, text)
             }
             reply if self.request.matches_reply(&reply) => {
                 self.prefer_node(finder, endpoint);

@@ -16,7 +16,7 @@ use super::support::{
     FakeNodeExt, LONG_TIMEOUT, OPEN_SESSION, decode_command, default_reaction, reply_to_read,
     reply_to_write,
 };
-use crate::{ClientError, Lock, RejectionReason};
+use crate::{AcquireError, ClientError, Lock, RejectionReason};
 
 /// The session name, and key suffix, of the waiter written by entry 4.
 const PREDECESSOR_SESSION: &[u8] = b"lock-0123456789abcdef";
@@ -82,7 +82,7 @@ fn waiter_is_renewed_before_its_predecessor_is_checked() {
         thread::yield_now();
     }
     let request_count = node.request_count();
-    assert!(lock.acquire(Duration::ZERO).unwrap());
+    lock.acquire_within(Duration::ZERO).unwrap();
     assert!(
         matches!(node.requests()[request_count].body, RequestBody::Write(_)),
         "the renewal must come first"
@@ -97,9 +97,9 @@ fn acquire_after_timeout_sees_that_the_lock_is_free() {
         FakeNode::start(move |request| handle_request(request, node_flag.load(Ordering::Relaxed)));
     let mut lock =
         Lock::enqueue(node.options(LONG_TIMEOUT), b"l", b"", Duration::from_secs(600)).unwrap();
-    assert!(!lock.acquire(Duration::from_millis(50)).unwrap());
+    assert!(matches!(lock.acquire_within(Duration::from_millis(50)), Err(AcquireError::Held)));
     has_predecessor.store(false, Ordering::Relaxed);
-    assert!(lock.acquire(Duration::ZERO).unwrap());
+    lock.acquire_within(Duration::ZERO).unwrap();
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn renew_fails_if_key_was_deleted_or_overwritten() {
     });
     let mut lock =
         Lock::enqueue(node.options(LONG_TIMEOUT), b"l", b"", Duration::from_secs(600)).unwrap();
-    assert!(lock.acquire(Duration::ZERO).unwrap());
+    lock.acquire_within(Duration::ZERO).unwrap();
     assert!(lock.renew().unwrap_err().is_session_ended());
 }
 
@@ -126,7 +126,7 @@ fn lost_lock_is_closed_only_when_it_is_dropped() {
     });
     let enqueue = || Lock::enqueue(node.options(LONG_TIMEOUT), b"l", b"", Duration::from_secs(600));
     let mut lock = enqueue().unwrap();
-    assert!(lock.acquire(Duration::ZERO).unwrap());
+    lock.acquire_within(Duration::ZERO).unwrap();
     lock.renew().unwrap_err();
     // Its requests would follow the close on the same connection.
     let _later = enqueue().unwrap();
@@ -148,7 +148,11 @@ fn calls_to_a_silent_node_time_out_after_a_third_of_the_ttl() {
     let mut lock =
         Lock::enqueue(node.options(LONG_TIMEOUT), b"l", b"", Duration::from_secs(3)).unwrap();
     is_silent.store(true, Ordering::Relaxed);
-    let ClientError::Refused(error) = lock.acquire(Duration::ZERO).unwrap_err() else { panic!() };
+    let Err(AcquireError::Failed(ClientError::Refused(error))) =
+        lock.acquire_within(Duration::ZERO)
+    else {
+        panic!()
+    };
     assert_eq!(error.reason, RejectionReason::TimedOut(Duration::from_secs(1)));
 }
 

@@ -5,9 +5,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use raft_client::{AsyncClient, SwapResult};
+use raft_client::{AsyncClient, Client, SwapResult};
 use raft_state::kv::{
-    Action, Condition, ExpectedState, ExpiryPolicy, Operation, Scan, TransactionBuilder,
+    Action, Condition, ExpectedState, ExpiryPolicy, MAX_KEY_BYTES, Operation, Scan,
+    TransactionBuilder,
 };
 use raft_test_cluster::harness::{Cluster, ClusterSpec, wait_for_more_successes};
 use tokio::task::JoinSet;
@@ -100,4 +101,30 @@ async fn concurrent_writes_apply_once_despite_cancellation_and_leader_kills() {
         }
     }
     assert!(applied_count > 0);
+}
+
+#[tokio::test]
+async fn get_returns_all_values_of_one_state_however_large() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let client = AsyncClient::connect(cluster.retrying_options()).await.unwrap();
+    let (large, longest_key) = (vec![7; 700_000], &[0xff; MAX_KEY_BYTES as usize]);
+    for key in [&b"large"[..], longest_key, b"missing\0"] {
+        client.put(key, &large).await.unwrap();
+    }
+    client.increment(b"n", 1).await.unwrap();
+    let writer = client.clone();
+    let writes = tokio::spawn(async move { while writer.increment(b"n", 1).await.is_ok() {} });
+
+    let keys = [&b"n"[..], b"large", b"missing", longest_key, b"large", b"n"];
+    let options = cluster.retrying_options();
+    let blocking = tokio::task::spawn_blocking(move || Client::new(options).get(&keys));
+    let expected = client.get_one(b"large").await.unwrap().answer;
+    for response in [client.get(&keys).await, blocking.await.unwrap()] {
+        let values = response.unwrap().answer;
+        assert_eq!(values.len(), keys.len());
+        assert!(values[0].is_some() && values[0] == values[5], "the counter has changed");
+        assert!(values[1] == expected && values[4] == expected && values[2].is_none());
+        assert!(values[3].as_ref().is_some_and(|value| value.value == large));
+    }
+    assert!(!writes.is_finished());
 }

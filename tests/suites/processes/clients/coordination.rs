@@ -12,7 +12,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use raft_client::{Client, Endpoint, Lock, Options, StepResult, TransactionResult, WriteResult};
+use raft_client::{
+    AcquireError, Client, Endpoint, Lock, Options, StepResult, TransactionResult, WriteResult,
+};
 use raft_model::{EntryHeader, EntryKind, EntryRef, Index, LogId, LogTime, Term};
 use raft_ops::config::Address;
 use raft_state::kv::{
@@ -366,7 +368,7 @@ fn lock_is_exclusive_and_fencing_tokens_increase_across_leader_failures() {
                     let ttl = Duration::from_secs(20);
                     let lock = Lock::enqueue(options.clone(), b"lock", b"", ttl);
                     let mut lock = lock.expect("failed to queue for the lock");
-                    assert!(lock.acquire(WAIT_TIMEOUT).expect("the lock request should succeed"));
+                    lock.acquire_within(WAIT_TIMEOUT).expect("the lock request should succeed");
                     let mut client = Client::new(options.clone());
                     // Only the lock makes this read and the following write atomic.
                     let count = client.get(&[b"count"]).expect("the read should succeed").answer;
@@ -407,7 +409,7 @@ fn lock_keep_alive_fails_before_lock_expires_if_cluster_is_unresponsive() {
     let ttl = Duration::from_secs(16);
     let lock = Lock::enqueue(cluster.retrying_options(), b"lock", b"", ttl);
     let mut lock = lock.expect("failed to queue for the lock");
-    assert!(lock.acquire(WAIT_TIMEOUT).expect("the lock request should succeed"));
+    lock.acquire_within(WAIT_TIMEOUT).expect("the lock request should succeed");
     cluster.node(1).signal(Signal::STOP);
     // Wait until the remaining TTL is shorter than the usual request timeout.
     let remaining = |lock: &Lock| lock.alive_until().saturating_duration_since(Instant::now());
@@ -432,7 +434,7 @@ fn holder_is_notified_immediately_when_its_key_is_deleted() {
     let hour = Duration::from_secs(3600);
     let enqueue = || Lock::enqueue(cluster.retrying_options(), b"lock", b"", hour);
     let mut lock = enqueue().expect("failed to queue for the lock");
-    assert!(lock.acquire(WAIT_TIMEOUT).expect("the lock request should succeed"));
+    lock.acquire_within(WAIT_TIMEOUT).expect("the lock request should succeed");
     let mut waiter = lock.waiter();
     assert!(!waiter.is_gone_within(Duration::ZERO));
     let watcher = thread::spawn(move || waiter.is_gone_within(WAIT_TIMEOUT));
@@ -442,7 +444,7 @@ fn holder_is_notified_immediately_when_its_key_is_deleted() {
         lock.renew().expect_err("the keep-alive should fail without the key").is_session_ended()
     );
     let mut next_lock = enqueue().expect("failed to queue for the lock");
-    assert!(next_lock.acquire(Duration::ZERO).expect("the lock request should succeed"));
+    next_lock.acquire_within(Duration::ZERO).expect("the lock request should succeed");
 }
 
 #[test]
@@ -455,14 +457,15 @@ fn queue_key_blocks_lock_only_while_its_session_is_open() {
     holder.put_with_expiry(key, b"", ExpiryPolicy::Session).expect("the write should succeed");
     let contender = Lock::enqueue(cluster.retrying_options(), b"lock", b"", Duration::from_secs(3));
     let mut contender = contender.expect("failed to queue for the lock");
-    assert!(!contender.acquire(Duration::ZERO).expect("the lock request should succeed"));
+    assert!(matches!(contender.acquire_within(Duration::ZERO), Err(AcquireError::Held)));
     // Make the key outlive its session.
     holder.set_expiry(key, ExpiryPolicy::Permanent).expect("failed to change the expiry");
-    assert!(
-        !contender.acquire(Duration::from_millis(100)).expect("the lock request should succeed")
-    );
+    assert!(matches!(
+        contender.acquire_within(Duration::from_millis(100)),
+        Err(AcquireError::Held)
+    ));
     holder.close_session().expect("failed to close the session");
-    assert!(contender.acquire(WAIT_TIMEOUT).expect("the lock request should succeed"));
+    contender.acquire_within(WAIT_TIMEOUT).expect("the lock request should succeed");
 }
 
 /// Deletes the last key in the queue of the lock `job`, once the queue has `queue_len` keys.

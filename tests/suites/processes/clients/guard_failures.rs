@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use raft_client::{AsyncClient, Client, ClientError, Lock, Options, RejectionReason};
+use raft_client::{AcquireError, AsyncClient, Client, ClientError, Lock, Options, RejectionReason};
 use raft_state::kv::Scan;
 use raft_test_cluster::harness::{Cluster, ClusterSpec, WAIT_TIMEOUT, raft_ctl, wait_until};
 use rustix::process::Signal;
@@ -76,7 +76,7 @@ async fn async_waiter_that_failed_in_an_outage_leaves_afterwards() {
     holder.release().await.unwrap_err();
     cluster.start_node(1);
     cluster.wait_for_leader();
-    assert!(client.try_lock("l", "", FOREVER).await.unwrap().is_some());
+    drop(client.try_to_lock("l", "", FOREVER).await.unwrap());
 }
 
 #[test]
@@ -85,20 +85,23 @@ fn blocking_waiter_that_failed_in_an_outage_leaves_afterwards() {
     let options = impatient_options(&cluster);
     let enqueue = || Lock::enqueue(options.clone(), b"l", b"", FOREVER).unwrap();
     let (mut holder, mut waiter) = (enqueue(), enqueue());
-    assert!(holder.acquire(Duration::ZERO).unwrap());
+    holder.acquire_within(Duration::ZERO).unwrap();
 
     cluster.node(1).kill();
-    waiter.acquire(FOREVER).unwrap_err();
+    assert!(matches!(waiter.acquire_within(FOREVER), Err(AcquireError::Failed(_))));
     drop(waiter);
     holder.release().unwrap_err();
     cluster.start_node(1);
     cluster.wait_for_leader();
     let mut last = enqueue();
-    assert!(last.acquire(Duration::ZERO).unwrap());
+    last.acquire_within(Duration::ZERO).unwrap();
 
     // As in earlier releases, an acquired lock outlives its value.
     drop(last);
-    assert!(!enqueue().acquire(Duration::from_millis(200)).unwrap());
+    assert!(matches!(
+        enqueue().acquire_within(Duration::from_millis(200)),
+        Err(AcquireError::Held)
+    ));
 }
 
 #[test]
@@ -144,9 +147,9 @@ fn blocking_lock_is_lost_in_a_restore_and_a_new_one_uses_the_new_cluster() {
     let options = impatient_options(&cluster);
     let enqueue = || Lock::enqueue(options.clone(), b"l", b"", FOREVER).unwrap();
     let mut old = enqueue();
-    assert!(old.acquire(Duration::ZERO).unwrap());
+    old.acquire_within(Duration::ZERO).unwrap();
     replace_cluster(&mut cluster);
-    assert!(enqueue().acquire(Duration::ZERO).unwrap());
+    enqueue().acquire_within(Duration::ZERO).unwrap();
     assert!(old.renew().unwrap_err().is_session_ended());
     assert!(old.waiter().is_gone_within(WAIT_TIMEOUT));
 }
@@ -211,7 +214,10 @@ fn blocking_locks_share_two_connections() {
         let name = (number % 100).to_string();
         let mut lock =
             Lock::enqueue(cluster.retrying_options(), name.as_bytes(), b"", FOREVER).unwrap();
-        assert_eq!(lock.acquire(Duration::from_nanos(1)).unwrap(), number < 100);
+        match lock.acquire_within(Duration::from_nanos(1)) {
+            Err(AcquireError::Failed(error)) => panic!("{error}"),
+            result => assert_eq!(result.is_ok(), number < 100),
+        }
         let mut waiter = lock.waiter();
         assert!(!waiter.is_gone_within(Duration::ZERO));
         (lock, waiter)
@@ -219,7 +225,7 @@ fn blocking_locks_share_two_connections() {
     let locks = Vec::from_iter((0..300).map(enqueue));
     wait_until("the connections to be few", || connection_count(&cluster) <= 2);
     for (mut lock, mut waiter) in locks {
-        assert!(lock.acquire(WAIT_TIMEOUT).unwrap());
+        lock.acquire_within(WAIT_TIMEOUT).unwrap();
         lock.release().unwrap();
         assert!(waiter.is_gone_within(WAIT_TIMEOUT));
     }

@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use raft_client::{AsyncClient, Lock, WatchStart};
+use raft_client::{AcquireError, AsyncClient, Lock, WatchStart};
 use raft_state::kv::Scan;
 use raft_test_cluster::harness::{Cluster, ClusterSpec};
 use rustix::process::Signal;
@@ -35,14 +35,14 @@ pub(super) async fn wait_for_key_count(client: &AsyncClient, count: usize) {
 async fn try_lock_takes_only_a_free_lock_and_leaves_nothing_otherwise() {
     let (_cluster, client) = start().await;
     assert_eq!(client.holder("l").await.unwrap(), None);
-    let lock = client.try_lock("l", "ann", FOREVER).await.unwrap().unwrap();
-    assert!(client.try_lock("l", "ben", FOREVER).await.unwrap().is_none());
+    let lock = client.try_to_lock("l", "ann", FOREVER).await.unwrap();
+    assert!(matches!(client.try_to_lock("l", "ben", FOREVER).await, Err(AcquireError::Held)));
     assert_eq!(client.scan(&Scan::ALL).await.unwrap().answer.records.len(), 1);
     let holder = client.holder("l").await.unwrap().unwrap();
     assert_eq!((&holder.key[..], holder.mod_index.0), (lock.key(), lock.token()));
     assert_eq!(holder.value.unwrap(), b"ann");
     drop(lock);
-    assert!(client.try_lock("l", "ben", FOREVER).await.unwrap().is_some());
+    drop(client.try_to_lock("l", "ben", FOREVER).await.unwrap());
 }
 
 #[test]
@@ -82,9 +82,9 @@ async fn lock_passes_on_when_dropped_and_a_cancelled_waiter_leaves() {
     assert!(second.token() > first_token);
 
     let mut blocking = Lock::enqueue(cluster.retrying_options(), b"l", b"", FOREVER).unwrap();
-    assert!(!blocking.acquire(Duration::ZERO).unwrap());
+    assert!(matches!(blocking.acquire_within(Duration::ZERO), Err(AcquireError::Held)));
     second.release().await.unwrap();
-    assert!(blocking.acquire(Duration::ZERO).unwrap());
+    blocking.acquire_within(Duration::ZERO).unwrap();
 }
 
 #[tokio::test]

@@ -53,7 +53,7 @@ fn old_and_new_clients_hold_a_lock_one_at_a_time() {
         }
         while old_count.load(Ordering::Relaxed) > 0 {
             let mut lock = Lock::enqueue(options.clone(), b"job", b"", TTL).unwrap();
-            assert!(lock.acquire(WAIT_TIMEOUT).unwrap());
+            lock.acquire_within(WAIT_TIMEOUT).unwrap();
             record(lock.token());
             lock.renew().unwrap();
             record(lock.token());

@@ -48,7 +48,9 @@ impl ClientPool {
         let mut pipeline =
             Pipeline::open(options.clone(), b"pipeline").expect("failed to open the pipeline");
         self.spawn(move |seq| {
-            pipeline.submit(&Operation::Put { key: b"pipeline", value: b"" });
+            pipeline
+                .submit(&Operation::Put { key: b"pipeline", value: b"" })
+                .expect("the pipeline is empty");
             let received = pipeline
                 .receive()
                 .expect("the node should respond")

@@ -112,7 +112,7 @@ impl WriteLedger {
             let batch = &remaining[..remaining.len().min(MAX_KEYS as usize)];
             let keys: Vec<Vec<u8>> = batch.iter().map(|key| generator.key(*key).to_vec()).collect();
             let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
-            let values = client.get(&keys)?.answer;
+            let values = client.get_first(&keys)?.answer;
             for (key, value) in batch.iter().zip(&values) {
                 result.record(self.verify_key(*key, value.as_ref(), &mut generator));
             }

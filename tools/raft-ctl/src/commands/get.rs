@@ -61,7 +61,7 @@ pub(crate) fn run(args: &GetArgs, context: &Context, out: &mut Output) -> Result
     while !remaining_keys.is_empty() {
         let batch = &remaining_keys[..remaining_keys.len().min(MAX_KEYS_PER_REQUEST)];
         let (response, staleness) =
-            context.request(|client| measured_read(client, |client| client.get(batch)))?;
+            context.request(|client| measured_read(client, |client| client.get_first(batch)))?;
         for (key, value) in batch.iter().zip(&response.answer) {
             // A plain read returns a Redis collection as an empty value, so read such a key again
             // with its type.

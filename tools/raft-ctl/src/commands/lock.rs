@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raft_client::{ClientError, Lock, holder};
+use raft_client::{AcquireError, ClientError, Lock, holder};
 use raft_ctl_args::{ElectArgs, LockArgs, LockOptions};
 use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::commands::child::POLL_INTERVAL;
@@ -208,12 +208,12 @@ fn wait_for_lock(
     loop {
         let remaining = timeout.map(|timeout| timeout.saturating_sub(start.elapsed()));
         let attempt_timeout = remaining.unwrap_or(Duration::MAX).min(Duration::from_millis(500));
-        match lock.acquire(attempt_timeout) {
-            Ok(true) => return Ok(true),
-            Ok(false) => {}
+        match lock.acquire_within(attempt_timeout) {
+            Ok(()) => return Ok(true),
+            Err(AcquireError::Held) => {}
             // Retry as long as this client may still be queued: a later response may show that it
             // is first.
-            Err(error)
+            Err(AcquireError::Failed(error))
                 if error.is_session_ended()
                     || Instant::now() >= lock.alive_until()
                     || remaining.is_some_and(|remaining| remaining.is_zero()) =>
