@@ -3,6 +3,7 @@
 //! - [`prober`] keeps this view and the [`health`] up to date. It also warns about data loss
 //!   ([`data_loss`]) and about anonymous clients with admin permissions ([`anonymous_admin`]).
 //! - [`announcer`] registers the gate with the leader, for Redis Sentinel.
+//! - [`served_index`] tracks the newest state that clients have seen.
 //! - [`sessions`] closes the gate's sessions at shutdown.
 
 mod announcer;
@@ -10,6 +11,7 @@ mod anonymous_admin;
 mod data_loss;
 mod health;
 mod prober;
+mod served_index;
 mod sessions;
 
 use std::sync::Arc;
@@ -23,6 +25,7 @@ pub(crate) use self::announcer::{
 };
 pub(crate) use self::health::{ClusterHealth, HealthError};
 pub(crate) use self::prober::spawn_prober;
+use self::served_index::ServedIndex;
 pub(crate) use self::sessions::close_sessions;
 
 /// Larger writes take other connections to the leader than smaller ones. The leader serves its
@@ -36,6 +39,7 @@ const UNKNOWN_ID: u64 = 0;
 #[derive(Debug, Default)]
 pub(crate) struct ClusterInfo {
     pub(crate) health: Arc<ClusterHealth>,
+    pub(crate) served_index: ServedIndex,
     /// The first 63 bits of the cluster's id, or [`UNKNOWN_ID`].
     id: AtomicU64,
     /// The number of voters in a majority, or 0 until a leader has reported the membership.

@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use std::{env, io, thread};
 
+use raft_model::Index;
 use rustix::io::{FdFlags, fcntl_dupfd_cloexec, fcntl_setfd};
 use signal_hook::consts::{SIGINT, SIGTERM, SIGUSR2};
 use signal_hook::iterator::Signals;
@@ -31,6 +32,14 @@ pub(crate) fn inherited_master_id() -> Option<u64> {
     env::var(MASTER_ID_VARIABLE).ok()?.parse().ok()
 }
 
+/// The variable in which a gate passes the highest index that it has served to the new binary.
+const SERVED_INDEX_VARIABLE: &str = "RESTARTED_SERVED_INDEX";
+
+/// The highest index that this process had served before its restart, if it has restarted.
+pub(crate) fn inherited_served_index() -> Option<Index> {
+    env::var(SERVED_INDEX_VARIABLE).ok()?.parse().ok().map(Index)
+}
+
 /// The state needed for a restart. Dropping it closes its duplicates of the sockets.
 pub(crate) struct RestartHandle {
     /// Duplicates of the listening sockets, with consecutive file descriptors.
@@ -40,6 +49,7 @@ pub(crate) struct RestartHandle {
     is_cancelled: Arc<AtomicBool>,
     /// The gate's id, if it is the Sentinel master and must remain so.
     pub(crate) sentinel_master_id: Option<u64>,
+    pub(crate) served_index: Index,
 }
 
 impl RestartHandle {
@@ -51,6 +61,7 @@ impl RestartHandle {
             is_requested: Arc::default(),
             is_cancelled: Arc::default(),
             sentinel_master_id: None,
+            served_index: Index::ZERO,
         };
         for signal in [SIGTERM, SIGINT] {
             signal_hook::flag::register(signal, Arc::clone(&restart.is_cancelled))?;
@@ -103,6 +114,7 @@ impl RestartHandle {
         command.env("LISTEN_PID", process::id().to_string());
         command.env("LISTEN_FDS", self.sockets.len().to_string());
         command.env("LISTEN_FDS_FIRST_FD", first_fd.to_string());
+        command.env(SERVED_INDEX_VARIABLE, self.served_index.0.to_string());
         match self.sentinel_master_id {
             Some(id) => command.env(MASTER_ID_VARIABLE, id.to_string()),
             None => command.env_remove(MASTER_ID_VARIABLE),

@@ -24,14 +24,14 @@ use std::time::Duration;
 use mio::Token;
 use raft_client::rules::HandshakeOptions;
 use raft_client::{ClientAuth, Options};
-use raft_model::{StartNumber, Time};
+use raft_model::{LogId, StartNumber, Time};
 use raft_wire::ReplyBody;
 
 pub(crate) use self::listener::{LISTEN_BACKLOG, Listener};
 pub(crate) use self::process::Server;
 use self::shutdown::SHUTDOWN_CHECK_INTERVAL;
 use crate::cluster::ClusterInfo;
-use crate::redis::gate::{Client, ClockReading, Gate};
+use crate::redis::gate::{Client, ClockReading, Gate, WorkItem};
 use crate::redis::io::{DialResult, Io, SocketEvent};
 use crate::redis::resp::{ReadStatus, RequestReader};
 use crate::redis::socket::RedisSocket;
@@ -146,6 +146,9 @@ impl<I: Io> EventLoop<I> {
     fn start_iteration(&mut self, now: ClockReading) -> bool {
         self.accept_connections();
         self.links.read(&mut self.gate, now.time);
+        if let Some(index) = self.gate.notified_through.take() {
+            self.cluster.served_index.raise(index);
+        }
         self.handle_timeouts(now)
     }
 
@@ -242,6 +245,16 @@ impl<I: Io> EventLoop<I> {
             self.evict_client(victim, MEMORY_LIMIT_REASON);
         }
         let Some((work, result)) = completed else { return };
+        if let (
+            WorkItem::Batch(_),
+            Ok(
+                ReplyBody::Done { at: LogId { index: served, .. }, .. }
+                | ReplyBody::Answer { read_index: served, .. },
+            ),
+        ) = (&work, &result)
+        {
+            self.cluster.served_index.raise(*served);
+        }
         self.upstreams.on_work_finished(index, result.is_ok());
         self.gate.handle_response(work, result, now);
         // Another response may follow in this iteration.

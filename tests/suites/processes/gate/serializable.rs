@@ -4,12 +4,13 @@
 use std::time::Duration;
 
 use raft_test_cluster::harness::{
-    Cluster, ClusterSpec, DropRule, assert_contains, binary_path, json_string_field, make_leader,
-    wait_for, wait_until,
+    Cluster, ClusterSpec, DropRule, assert_contains, binary_path, copy_directory,
+    json_string_field, make_leader, wait_for, wait_until,
 };
+use rustix::process::Signal;
 
 use super::etcd::EtcdClient;
-use super::{Gate, users};
+use super::{Gate, redis_query, users};
 use crate::membership::failover::ProxiedCluster;
 
 const SERIALIZABLE_GET: &str = r#"{"key":"YQ==","serializable":true}"#;
@@ -82,6 +83,101 @@ fn only_serializable_reads_work_without_a_majority_and_only_then_are_stale() {
     client.call_until_field("revision", "kv/put", r#"{"key":"YQ==","value":"bmV3"}"#);
     let response = client.call_until_field("value", "kv/range", SERIALIZABLE_GET);
     assert_eq!(json_string_field(&response, "value"), Some("bmV3"));
+}
+
+#[test]
+fn stale_reads_never_go_back_behind_what_their_gate_has_served() {
+    let mut proxied = ProxiedCluster::start(ClusterSpec::STABLE_LEADER);
+    make_leader(&proxied.cluster, 1);
+    proxied.cluster.ctl("put a old");
+    // A read waits for a leader until the gate has had none for this timeout.
+    let start_gate = || Gate::start_with(&proxied.cluster, &["--timeout", "1s"]);
+    let [idle, mut etcd_writer, etcd_reader, watcher, redis_writer, redis_reader, subscriber] =
+        [(); 7].map(|()| start_gate());
+    let commit = proxied.cluster.wait_for_leader_status().commit;
+    wait_until("node 3 to catch up", || proxied.cluster.wait_for_status(3).applied >= commit);
+    let mut watch = EtcdClient::connect(&watcher);
+    watch.send("watch", r#"{"create_request":{"key":"YQ=="}}"#);
+    watch.wait_for("created");
+    let mut connection = subscriber.connect();
+    let mut subscription = connection.as_pubsub();
+    wait_until("a subscription", || subscription.subscribe("news").is_ok());
+
+    // Node 3 misses everything from here on, and each gate but one learns of that in its own way.
+    proxied.faults.set_drop_rule(Some(DropRule::EntriesFor(3)));
+    let put = r#"{"key":"YQ==","value":"bmV3"}"#;
+    EtcdClient::connect(&etcd_writer).call_until_field("revision", "kv/put", put);
+    EtcdClient::connect(&etcd_reader).call_until_field("value", "kv/range", LINEARIZABLE_GET);
+    watch.wait_for("bmV3");
+    let redis = |gate: &Gate, command| {
+        wait_until(command, || redis_query::<()>(&mut gate.connect(), command).is_ok());
+    };
+    redis(&redis_writer, "SET b new");
+    redis(&redis_reader, "GET a");
+    redis(&redis_writer, "PUBLISH news new");
+    subscription.get_message().unwrap();
+    etcd_writer.process.signal(Signal::USR2);
+    wait_until("the restart", || etcd_writer.output().matches("serving redis=").count() == 2);
+    let commit = proxied.cluster.wait_for_status(1).commit;
+    wait_until("node 2 to catch up", || proxied.cluster.wait_for_status(2).applied >= commit);
+    proxied.cluster.node(2).shut_down();
+    proxied.cluster.node(1).kill();
+
+    let read = |gate: &Gate, request| {
+        EtcdClient::connect(gate).call_until_field("value", "kv/range", request)
+    };
+    assert_contains(&read(&idle, SERIALIZABLE_GET), &[r#""value":"b2xk""#]);
+    let informed = [etcd_writer, etcd_reader, watcher, redis_writer, redis_reader, subscriber];
+    let transaction = txn(&[("range", SERIALIZABLE_GET)], &[]);
+    for gate in &informed {
+        wait_until("an outage", || gate.output().contains("no leader that a majority follows"));
+        for (path, request) in [("kv/range", SERIALIZABLE_GET), ("kv/txn", &transaction)] {
+            assert_contains(&EtcdClient::connect(gate).call(path, request), &[r#""error":"#]);
+        }
+    }
+
+    // Node 2 is recent enough, but forms no majority with node 3.
+    proxied.faults.set_drop_rule(Some(DropRule::Between(2, 3)));
+    proxied.start_node(2, &[]);
+    for gate in &informed {
+        for request in
+            [SERIALIZABLE_GET, r#"{"key":"YQ==","range_end":"Yg==","serializable":true}"#]
+        {
+            assert_contains(&read(gate, request), &[r#""value":"bmV3""#]);
+        }
+    }
+}
+
+#[test]
+fn stale_reads_follow_a_cluster_that_went_back_to_an_older_log() {
+    let mut cluster = Cluster::start_and_elect(&ClusterSpec::DEFAULT);
+    cluster.ctl("put a old");
+    let ids = [1, 2, 3];
+    ids.into_iter().for_each(|id| cluster.node(id).kill());
+    for id in ids {
+        let copy = cluster.directory().join(format!("older{id}"));
+        copy_directory(&cluster.data_directory(id), &copy);
+        cluster.start_node(id);
+    }
+    let gate = Gate::start_with(&cluster, &["--timeout", "1s"]);
+    let mut client = EtcdClient::connect(&gate);
+    for _ in 0..30 {
+        client.call_until_field("revision", "kv/put", r#"{"key":"YQ==","value":"bmV3"}"#);
+    }
+    let count = |event| gate.output().matches(event).count();
+    wait_until("a probe", || count("cluster_serves") > 0);
+    let outages = count("cluster_waits");
+    ids.into_iter().for_each(|id| cluster.node(id).kill());
+    wait_until("a failed probe", || count("cluster_waits") > outages);
+    let recoveries = count("cluster_serves");
+    for id in ids {
+        cluster.start_node_with(id, &["--data", &format!("older{id}")]);
+    }
+    wait_until("a probe of the older log", || count("cluster_serves") > recoveries);
+
+    leave_only_node_3(&mut cluster);
+    let response = client.call_until_field("value", "kv/range", SERIALIZABLE_GET);
+    assert_eq!(json_string_field(&response, "value"), Some("b2xk"));
 }
 
 #[test]

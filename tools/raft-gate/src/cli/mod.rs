@@ -27,7 +27,7 @@ use crate::credentials::{ConfigFile, GateCredentials, SighupReceiver};
 use crate::etcd::{self, EtcdServer};
 use crate::exit::ExitReason;
 use crate::redis::gate::GateSettings;
-use crate::restart::RestartHandle;
+use crate::restart::{RestartHandle, inherited_served_index};
 use crate::server::{Listener, Server};
 
 /// A generous estimate of the file descriptors that the gate needs in addition to its client
@@ -218,6 +218,7 @@ fn serve(
     GateCredentials { auth: auth.clone(), certificate: certificate.clone() }
         .spawn_watcher(sighup, config_file)?;
     let cluster = Arc::new(ClusterInfo::default());
+    cluster.served_index.raise(inherited_served_index().unwrap_or_default());
     // Only the prober talks to a cluster that is too old, in order to report it.
     let (prober_auth, auth) = (auth.clone(), auth.rejecting_old_nodes());
     let client_setup = (&options, &auth);

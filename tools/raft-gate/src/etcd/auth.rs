@@ -143,9 +143,13 @@ impl CallContext {
     ) -> Result<(Index, UserQueryResponse), EtcdError> {
         let request = ClientRequest::known_users(&UserQuery { tokens }, consistency);
         let upstream = &self.api.upstreams.gate_user;
-        let is_stale = consistency == Consistency::Stale;
-        let client = if is_stale { &upstream.stale_client } else { &upstream.client };
-        let reply = client.execute(request).await.map_err(to_etcd_error)?;
+        let reply = if consistency == Consistency::Stale {
+            let served_index = self.api.cluster.served_index.get();
+            upstream.stale_client.execute_at_least(request, served_index).await
+        } else {
+            upstream.client.execute(request).await
+        };
+        let reply = reply.map_err(to_etcd_error)?;
         let ReplyBody::Answer { read_index, answer: response, .. } = reply else {
             return Err(invalid_response_error());
         };

@@ -8,6 +8,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use raft_model::Index;
 use raft_wire::Consistency;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
@@ -20,6 +21,11 @@ const TERM_CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(1200);
 
 /// The value that omits the term from a header.
 pub(super) const NO_TERM: u64 = 0;
+
+/// The log index that a revision stands for.
+pub(super) fn revision_to_index(revision: i64) -> Index {
+    Index(revision.try_into().unwrap_or(0))
+}
 
 /// Tracks the Raft terms that the gate reports to clients.
 #[derive(Default)]
@@ -52,13 +58,14 @@ impl TermTracker {
 
 impl CallContext {
     /// Builds the header of a response at `revision`, confirmed by a leader of `term`. [`NO_TERM`]
-    /// omits the term.
+    /// omits the term. From now on, no stale read goes back behind `revision`.
     #[allow(
         clippy::unnecessary_wraps,
         reason = "the `header` fields of the messages have this type"
     )]
     pub(super) fn header(&self, revision: i64, term: u64) -> Option<ResponseHeader> {
         let api = &self.api;
+        api.cluster.served_index.raise(revision_to_index(revision));
         let cluster_id = api.cluster.id();
         let raft_term =
             if term == NO_TERM { NO_TERM } else { api.terms.monotonic_term(cluster_id, term) };

@@ -4,13 +4,14 @@
 
 use prost::Message;
 use raft_client::{AsyncClient, ClientError, ClientRequest, SequenceGuard};
-use raft_commands::etcd::error::{EtcdError, TIMED_OUT};
+use raft_commands::etcd::error::{EtcdError, NO_LEADER, TIMED_OUT};
 use raft_commands::etcd::{EtcdResponse, Request};
 use raft_state::kv::{Command, MAX_KEY_BYTES, Operation, SessionHeader};
 use raft_wire::{Consistency, ReplyBody};
 
 use super::api::CallContext;
 use super::errors::invalid_response_error;
+use super::header::revision_to_index;
 use super::messages::{
     CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, HeaderOnlyResponse, PutRequest,
     PutResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
@@ -104,7 +105,12 @@ impl CallContext {
         let build_request = || ClientRequest::etcd_read(request, consistency);
         let reply = if consistency == Consistency::Stale {
             let request = build_request().map_err(|error| self.map_error(error))?;
-            attempt(&upstream.stale_client, request).await
+            let client = &upstream.stale_client;
+            let read = async {
+                self.find_recent_node(client).await?;
+                attempt(client, request).await
+            };
+            Box::pin(read).await
         } else {
             let attempt = |request| attempt(client, request);
             self.run_with_retry(client, build_request, attempt, RequestSize::Small).await
@@ -112,12 +118,20 @@ impl CallContext {
         reply.map_err(|error| self.map_denial(self.map_error(error), consistency))
     }
 
-    /// Like [`CallContext::finalize_response`], but a stale response keeps the term of its data.
+    /// Like [`CallContext::finalize_response`], but a stale response keeps the term of its data, and
+    /// is rejected if it is older than an earlier response.
     pub(super) async fn finalize_read(
         &self,
         response: EtcdResponse,
         consistency: Consistency,
     ) -> Result<EtcdResponse, EtcdError> {
+        // The client may have moved on since `find_recent_node`.
+        let is_behind = |header: &ResponseHeader| {
+            revision_to_index(header.revision) < self.api.cluster.served_index.get()
+        };
+        if consistency == Consistency::Stale && response.header.as_ref().is_some_and(is_behind) {
+            return Err(NO_LEADER);
+        }
         let data_term = response.header.as_ref().map(|header| header.raft_term);
         let mut response = self.finalize_response(response).await?;
         if let (Consistency::Stale, Some(header), Some(term)) =

@@ -1,5 +1,6 @@
 //! Serves `serializable` reads. They are linearizable while the gate reaches a leader, and otherwise
-//! become stale reads, which any node serves from its own state.
+//! become stale reads, which a node serves from its own state. That state must include all that the
+//! gate has acknowledged or shown to any client.
 //!
 //! Neither a failed read nor one node's view shows that there is no leader: the leader may be busy,
 //! and the node cut off. So a read becomes stale only if the gate's probe has failed, and none of the
@@ -7,7 +8,9 @@
 
 use std::time::Duration;
 
+use raft_client::{AsyncClient, ClientError, ClientRequest};
 use raft_commands::etcd::error::{EtcdError, NO_LEADER};
+use raft_state::kv::UserQuery;
 use raft_wire::Consistency;
 use tokio::time::{Instant, sleep};
 
@@ -50,6 +53,15 @@ impl CallContext {
             Some(error) if error != NO_LEADER || !self.is_leaderless().await => Err(error),
             _ => read(Consistency::Stale).await,
         }
+    }
+
+    /// Moves `client` to a node whose state includes all that the gate has served. The stale read
+    /// itself can't do that, since a large response is streamed, and a denial has no index.
+    pub(super) async fn find_recent_node(&self, client: &AsyncClient) -> Result<(), ClientError> {
+        // This read needs no permission.
+        let read =
+            ClientRequest::known_users(&UserQuery { tokens: Vec::new() }, Consistency::Stale);
+        client.execute_at_least(read, self.api.cluster.served_index.get()).await.map(drop)
     }
 
     /// Returns once there is no leader, and the call has waited long enough for an election.

@@ -161,7 +161,10 @@ impl Server {
     pub(super) fn finish(mut self) -> Result<Option<RestartHandle>, ExitReason> {
         drain::discard_input(std::mem::take(&mut self.event_loop.draining_sockets));
         match &mut self.restart {
-            Some(restart) => restart.sentinel_master_id = self.event_loop.gate.id_if_master(),
+            Some(restart) => {
+                restart.sentinel_master_id = self.event_loop.gate.id_if_master();
+                restart.served_index = self.event_loop.cluster.served_index.get();
+            }
             // The clients have their replies, so the next master can take over.
             None => self.announcer = None,
         }

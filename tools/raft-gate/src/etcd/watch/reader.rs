@@ -60,7 +60,8 @@ impl OutboxReader {
             messages.iter_mut().for_each(add_compaction_reason);
         }
         // Each message fills in its own revision.
-        let header = self.call.header(0, term);
+        let newest = messages.iter().map(|message| message.revision).max().unwrap_or(0);
+        let header = self.call.header(newest.cast_signed(), term);
         Poll::Ready(Some(stream::iter(build_responses(messages, header))))
     }
 }

@@ -117,6 +117,9 @@ impl Gate {
         through: Index,
         notifications: Vec<LinkNotification>,
     ) {
+        if !notifications.is_empty() {
+            self.notified_through = self.notified_through.max(Some(through));
+        }
         let Gate { env, clients, registries, outboxes, caches, .. } = self;
         let previous_index = registries[user].replace_received_through(through);
         if through < previous_index {

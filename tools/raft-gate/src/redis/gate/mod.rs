@@ -47,7 +47,7 @@ use std::time::Duration;
 
 use raft_client::ClientAuth;
 use raft_commands::redis::Reply;
-use raft_model::Time;
+use raft_model::{Index, Time};
 
 use self::blocking::BlockingContext;
 use self::caches::Caches;
@@ -80,6 +80,9 @@ pub(crate) struct Gate {
     slow_log: SlowLog,
     logins: Logins,
     pub(crate) sentinel: Sentinel,
+    /// The entry up to which clients were just sent messages or invalidations. The event loop takes
+    /// it.
+    pub(crate) notified_through: Option<Index>,
 }
 
 impl Gate {
@@ -94,6 +97,7 @@ impl Gate {
             slow_log: SlowLog::default(),
             logins: Logins::default(),
             sentinel: Sentinel::default(),
+            notified_through: None,
         }
     }
 
