@@ -251,7 +251,7 @@ RECORDED = [
     "session ls",
     "outcome --client-id job --seq 2",
     "snapshot ls",
-    "snapshot save saved.snap",
+    "snapshot save --existing saved.snap",
     "--client-id job --seq 2 incr counted 5",
     "put new value",
     "put new value --ttl 1h",

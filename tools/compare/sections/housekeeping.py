@@ -34,6 +34,12 @@ class LoadedCluster:
     def control(self, *words: object) -> None:
         self.cluster.control("-t", f"{2 * TIMEOUT_S}s", *words)
 
+    def download_snapshot(self) -> None:
+        """Saves the newest snapshot, without taking one."""
+        nodes = json.loads(self.cluster.control("snapshot", "ls", "--json"))["nodes"]
+        index = max(snapshot["index"] for node in nodes for snapshot in node["snapshots"] or [])
+        self.control("snapshot", "save", "--index", index, "--force", "backup.snap")
+
     def write_snapshots(self, count: int) -> None:
         """Overwrites all keys and takes a snapshot, so many times."""
         for _ in range(count):
@@ -67,7 +73,7 @@ def measure_round(options: Options, build: str) -> Metrics:
         return {
             STEADY: loaded.p99_during(partial(time.sleep, POLL_S)),
             "Snapshots and compaction": loaded.p99_during(partial(loaded.control, "snapshot", "trigger")),
-            "`snapshot save`": loaded.p99_during(partial(loaded.control, "snapshot", "save", "--force", "backup.snap")),
+            "Downloads of a snapshot": loaded.p99_during(loaded.download_snapshot),
             "A follower's catch-up": loaded.p99_during_catch_up(),
         }
 

@@ -146,7 +146,7 @@ fn snapshots_with_different_bytes_agree_unless_states_diverge() {
     let read_snapshot = |id| fs::read(&data_files(&cluster, id, "snapshots", "snap")[0]).unwrap();
     assert!(read_snapshot(1) != read_snapshot(2));
     assert!(!cluster.ctl("snapshot ls").contains("DIFFERENT"));
-    cluster.ctl("snapshot save second.snap");
+    cluster.ctl("snapshot save --existing second.snap");
     let saved = fs::read(cluster.directory().join("second.snap")).unwrap();
     assert!(saved == read_snapshot(cluster.wait_for_leader()));
 
@@ -156,7 +156,7 @@ fn snapshots_with_different_bytes_agree_unless_states_diverge() {
         cluster.try_ctl("snapshot ls").combined().contains("DIFFERENT")
     });
     assert_contains(&cluster.try_ctl("hash").expect_code(1), &["DIFFERENT"]);
-    cluster.try_ctl("snapshot save third.snap").expect_code(6);
+    cluster.try_ctl("snapshot save --existing third.snap").expect_code(6);
 }
 
 #[test]

@@ -89,7 +89,7 @@ fn admin_examines_a_secured_node_without_a_leader() {
     // Without raft.ini, raft-ctl can't read the node's files instead.
     let (host, port) = cluster.address(SURVIVOR);
     let backup = cluster.directory().join("backup.snap");
-    let save = format!("snapshot save {}", backup.display());
+    let save = format!("snapshot save --existing {}", backup.display());
     for line in ["log tail", "events", "explain", &save] {
         let mut command = isolated_command(&binary_path("raft-ctl"));
         command.args(["-e", &format!("{host}:{port}")]).args(as_admin(line).split(' '));

@@ -74,7 +74,7 @@ pub const EXAMPLES: &[&str] = &[
     "tls renew node-4",
     "tls revoke user-ann",
     "log-level info,wire=debug",
-    "snapshot save --trigger backup.snap",
+    "snapshot save backup.snap",
     "snapshot verify backup.snap",
     "snapshot show backup.snap --keys",
     "snapshot trigger",

@@ -27,10 +27,13 @@ pub enum SnapshotCommand {
     Ls,
     /// Save a snapshot to a local file, as a backup of all data
     ///
-    /// Downloads the newest retained snapshot, from the leader if possible, or from the node
-    /// selected by --node. The cluster stays available. If a connection fails, the transfer resumes
-    /// on the same node, or on another node that has the same snapshot. It fails if no data arrives
-    /// for --timeout (30s for this command).
+    /// Takes a new snapshot, which has every write that was acknowledged before the command began.
+    /// That needs a leader, and may take up to --timeout (10m for this step).
+    ///
+    /// Downloads it from the leader if possible, or from the node selected by --node. The cluster
+    /// stays available. If a connection fails, the transfer resumes on the same node, or on another
+    /// node that has the same snapshot. It fails if no data arrives for --timeout (30s for this
+    /// step).
     ///
     /// FILE appears only once all data is on disk and verified. Until then the data is in
     /// FILE.NUMBER.tmp, which can be removed if raft-ctl was killed.
@@ -57,10 +60,13 @@ nodes that take one after the same entry write the same bytes.";
 pub struct SnapshotSaveArgs {
     /// File to write
     pub file: PathBuf,
-    /// Take a new snapshot first, and save that one
-    #[arg(long, conflicts_with = "index")]
+    /// Take a new snapshot, and save that one (the default)
+    #[arg(long, conflicts_with_all = ["existing", "index"])]
     pub trigger: bool,
-    /// Save the snapshot of this entry instead of the newest one
+    /// Save the newest existing snapshot, without the writes since then; needs no leader
+    #[arg(long)]
+    pub existing: bool,
+    /// Save the existing snapshot of this entry; needs no leader
     #[arg(long, value_name = "INDEX", value_parser = parse::index)]
     pub index: Option<u64>,
     /// Replace FILE if it exists

@@ -119,16 +119,22 @@ fn saves_newest_snapshot_from_leader() {
     assert_eq!(output.code, 0, "{output:?}");
     assert_eq!(fs::read(&target.path).unwrap(), older_snapshot.read_bytes());
     assert!(output.stdout.starts_with("saved 100@4 from node 1  "), "{}", output.stdout);
-    assert!(output.stdout.ends_with(", verified\n"), "{}", output.stdout);
+    assert!(output.stdout.contains(", verified\nit is "), "{}", output.stdout);
+    assert!(output.stdout.contains(" old, and the reachable nodes have "), "{}", output.stdout);
     let path = target.path.display().to_string();
     assert_eq!(raft_ctl(&["snapshot", "verify", &path], b"").code, 0);
 }
 
 #[test]
-fn saves_from_any_node_without_leader() {
+fn existing_snapshot_is_saved_from_any_node_without_leader() {
     let (snapshot, target) = (sample_snapshot(), SaveTarget::new());
-    let output = target.save(&[&start_follower(&snapshot)], &[]);
+    let follower = start_follower(&snapshot);
+    let output = target.assert_save_fails(&[&follower], &[], 4, "no_leader");
+    assert!(output.stderr.contains("--existing"), "{}", output.stderr);
+    let output = target.save(&[&follower], &["--existing", "--json"]);
     assert_eq!(output.code, 0, "{output:?}");
+    let report: serde_json::Value = serde_json::from_str(&output.stdout).unwrap();
+    assert!(report["age_seconds"].is_number(), "{report}");
     assert_eq!(fs::read(&target.path).unwrap(), snapshot.1);
 }
 
@@ -329,8 +335,8 @@ fn invalid_target_path_is_rejected() {
 fn save_fails_if_snapshot_does_not_exist() {
     let (snapshot, target) = (sample_snapshot(), SaveTarget::new());
     let empty_node = FakeCluster::start(NodeBehavior::Healthy);
-    let output = target.assert_save_fails(&[&empty_node], &[], 1, "no_snapshot");
-    assert!(output.stderr.contains("take one first with --trigger"), "{}", output.stderr);
+    let output = target.assert_save_fails(&[&empty_node], &["--existing"], 1, "no_snapshot");
+    assert!(output.stderr.contains("leave out --existing"), "{}", output.stderr);
     let output = target.assert_save_fails(
         &[&start_leader(&snapshot, TransferFault::None)],
         &["--index", "7"],
@@ -349,7 +355,7 @@ fn save_fails_if_snapshots_at_same_index_differ() {
     let output = target.assert_save_fails(&[&leader, &follower], &[], 6, "snapshots_differ");
     assert!(output.stderr.contains("node 2  200@4  206.3 KiB  hash "), "{}", output.stderr);
     // With --node, the user has chosen a snapshot.
-    assert_eq!(target.save(&[&follower], &["--node", "2"]).code, 0);
+    assert_eq!(target.save(&[&follower], &["--existing", "--node", "2"]).code, 0);
     assert_eq!(fs::read(&target.path).unwrap(), other_snapshot.read_bytes());
 }
 
@@ -375,11 +381,11 @@ fn dry_run_reports_what_would_be_saved() {
     let (snapshot, target) = (sample_snapshot(), SaveTarget::new());
     let leader = start_leader(&snapshot, TransferFault::None);
     let output = target.save(&[&leader], &["--dry-run"]);
-    assert_eq!(
-        (output.code, output.stdout.as_str()),
-        (0, "would save 200@4 from node 1  206.3 KiB\n")
-    );
-    let output = target.save(&[&leader], &["--dry-run", "--json"]);
-    assert!(output.stdout.ends_with("\"nodes\":[1],\"seconds\":null}\n"), "{}", output.stdout);
+    assert_eq!((output.code, output.stdout.as_str()), (0, "would save a new snapshot\n"));
+    let output = target.save(&[&leader], &["--existing", "--dry-run"]);
+    let expected = "would save 200@4 from node 1  206.3 KiB\nit is ";
+    assert!(output.code == 0 && output.stdout.starts_with(expected), "{output:?}");
+    let output = target.save(&[&leader], &["--existing", "--dry-run", "--json"]);
+    assert!(output.stdout.contains("\"nodes\":[1],\"seconds\":null,"), "{}", output.stdout);
     assert_eq!((target.file_names(), leader.requested_offsets()), (Vec::new(), Vec::new()));
 }

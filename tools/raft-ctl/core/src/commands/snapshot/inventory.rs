@@ -53,6 +53,10 @@ impl SnapshotInventory {
         Ok(SnapshotInventory { responses: responses.collect(), cluster })
     }
 
+    pub(super) const fn cluster(&self) -> &ClusterStatus {
+        &self.cluster
+    }
+
     /// Returns each node with its snapshots, or with the reason why the query failed.
     pub(super) fn by_node(
         &self,

@@ -3,6 +3,7 @@
 mod display;
 pub(super) mod download;
 pub(super) mod file;
+mod fresh;
 pub(super) mod inventory;
 mod ls;
 mod save;

@@ -11,7 +11,7 @@ use serde::Serialize;
 use super::display::{SnapshotJson, format_hash, format_id};
 use super::file::{SaveTarget, TempSnapshotFile};
 use super::inventory::{DownloadSource, SnapshotInventory};
-use super::{download, trigger};
+use super::{download, fresh};
 use crate::codes::ErrorCode;
 use crate::commands::cluster_status::{ClusterStatus, QueriedNode};
 use crate::context::Context;
@@ -32,13 +32,48 @@ struct SaveJson<'a> {
     /// The nodes that the bytes came from, or would come from.
     nodes: Vec<Option<u16>>,
     seconds: Option<Seconds>,
+    /// `None` for a new snapshot.
+    age_seconds: Option<Seconds>,
+}
+
+/// The snapshot to save.
+struct Selection {
+    snapshot: RetainedSnapshot,
+    /// The nodes that have it: at least one, the leader first.
+    sources: Vec<DownloadSource>,
+    /// `None` for a new snapshot.
+    staleness: Option<Staleness>,
+}
+
+/// How far an existing snapshot is behind the newest log of any reachable node.
+#[derive(Clone, Copy)]
+struct Staleness {
+    age: Duration,
+    later_entries: u64,
+}
+
+impl Staleness {
+    fn measure(snapshot: RetainedSnapshot, cluster: &ClusterStatus) -> Staleness {
+        let now = cluster.live_statuses().map(|status| status.log_time.0).max().unwrap_or(0);
+        let last = cluster.live_statuses().map(|status| status.last.0).max().unwrap_or(0);
+        Staleness {
+            age: Duration::from_nanos(now.saturating_sub(snapshot.log_time.0)),
+            later_entries: last.saturating_sub(snapshot.id.last.index.0),
+        }
+    }
+
+    fn print(self, out: &mut Output) -> Result<(), CliError> {
+        let age = output::format_duration(self.age);
+        let entries = output::pluralize(self.later_entries, "later entry", "later entries");
+        out.print_wrapped(&format!("it is {age} old, and the reachable nodes have {entries}"), 2)
+    }
 }
 
 impl<'a> SaveJson<'a> {
     /// `elapsed` is `None` for a dry run.
     fn new(
         args: &'a SnapshotSaveArgs,
-        snapshot: Option<RetainedSnapshot>,
+        selection: Option<&Selection>,
         sources: &[DownloadSource],
         elapsed: Option<Duration>,
     ) -> Self {
@@ -47,11 +82,12 @@ impl<'a> SaveJson<'a> {
             outcome: "ok",
             dry_run: elapsed.is_none(),
             file: Blob(args.file.as_os_str().as_bytes()),
-            snapshot: snapshot
-                .map(|snapshot| SnapshotJson::new(snapshot.id, snapshot.log_time))
+            snapshot: selection
+                .map(|Selection { snapshot, .. }| SnapshotJson::new(snapshot.id, snapshot.log_time))
                 .unwrap_or_default(),
             nodes: sources.iter().map(|source| source.node_id).collect(),
             seconds: elapsed.map(Seconds),
+            age_seconds: selection.and_then(|selection| Some(Seconds(selection.staleness?.age))),
         }
     }
 }
@@ -65,11 +101,12 @@ pub(super) fn run(
     if context.global.dry_run {
         return dry_run(args, context, out).map(|()| Exit::Success);
     }
-    let triggered = if args.trigger { Some(trigger::take_snapshot(context)?) } else { None };
-    let (snapshot, sources) = select_snapshot(args, triggered, context)?;
-    let id = snapshot.id;
-    let started_at = Instant::now();
+    // Create the file first, so that a wrong directory doesn't cost every node a snapshot.
     let mut file = TempSnapshotFile::create(target)?;
+    let triggered = takes_snapshot(args).then(|| fresh::take_snapshot(context)).transpose()?;
+    let selection = select_snapshot(args, triggered, context)?;
+    let (id, sources) = (selection.snapshot.id, selection.sources.clone());
+    let started_at = Instant::now();
     let senders =
         download::download_snapshot(id, sources, &mut |chunk| file.write(chunk), context)?;
     let sender_names: Vec<&str> = senders.iter().map(|sender| sender.name.as_str()).collect();
@@ -80,7 +117,7 @@ pub(super) fn run(
     file.publish()?;
     let elapsed = started_at.elapsed();
     if out.is_json() {
-        out.print_json(&SaveJson::new(args, Some(snapshot), &senders, Some(elapsed)))?;
+        out.print_json(&SaveJson::new(args, Some(&selection), &senders, Some(elapsed)))?;
         return Ok(Exit::Success);
     }
     let rate = output::format_bytes((id.bytes as f64 / elapsed.as_secs_f64().max(1e-9)) as u64);
@@ -92,32 +129,44 @@ pub(super) fn run(
         2,
     )?;
     out.print_line(format!("hash {}, verified", format_hash(id)))?;
+    selection.staleness.map_or(Ok(()), |staleness| staleness.print(out))?;
     Ok(Exit::Success)
 }
 
-/// Selects the snapshot that was just triggered, the one at the given index, or else the newest.
-/// Also returns the nodes that have it: at least one, the leader first.
+const fn takes_snapshot(args: &SnapshotSaveArgs) -> bool {
+    !args.existing && args.index.is_none()
+}
+
+/// Selects the snapshot at the given index, or else the newest, which must not be older than
+/// `triggered`.
 fn select_snapshot(
     args: &SnapshotSaveArgs,
     triggered: Option<RetainedSnapshot>,
     context: &Context,
-) -> Result<(RetainedSnapshot, Vec<DownloadSource>), CliError> {
+) -> Result<Selection, CliError> {
     let inventory = &SnapshotInventory::query(context)?;
-    let requested_index =
-        triggered.map(|triggered| triggered.id.last.index).or(args.index.map(Index));
+    let triggered_index = triggered.map(|triggered| triggered.id.last.index);
     let newest_index = inventory.snapshots().map(|(_, snapshot)| snapshot.id.last.index).max();
-    let Some(index) = requested_index.or(newest_index) else {
+    let Some(index) = args.index.map(Index).or(newest_index.max(triggered_index)) else {
         return Err(no_snapshot_error(inventory, None));
     };
     let candidates = inventory.at_index(index);
     let Some(&(_, snapshot)) = candidates.first() else {
         return Err(no_snapshot_error(inventory, Some(index)));
     };
-    let expected = triggered.unwrap_or(snapshot);
+    let expected = triggered.filter(|_| triggered_index == Some(index)).unwrap_or(snapshot);
     if candidates.iter().any(|(_, other)| !inventory.is_same_state(other.id, expected.id)) {
         return Err(mismatch_error(index, &candidates));
     }
-    Ok((snapshot, inventory.sources(snapshot.id)))
+    let staleness = triggered.is_none().then(|| {
+        if context.fixed_endpoints {
+            // The selected node may lag itself.
+            Staleness::measure(snapshot, &ClusterStatus::query_all(context))
+        } else {
+            Staleness::measure(snapshot, inventory.cluster())
+        }
+    });
+    Ok(Selection { snapshot, sources: inventory.sources(snapshot.id), staleness })
 }
 
 fn no_snapshot_error(inventory: &SnapshotInventory, index: Option<Index>) -> CliError {
@@ -137,7 +186,7 @@ fn no_snapshot_error(inventory: &SnapshotInventory, index: Option<Index>) -> Cli
         Some(_) => {
             "`raft-ctl snapshot ls` lists the snapshots that nodes keep; nothing was written"
         }
-        None => "take one first with --trigger; nothing was written",
+        None => "leave out --existing to take one; nothing was written",
     })
 }
 
@@ -156,27 +205,30 @@ fn mismatch_error(index: Index, candidates: &[(&QueriedNode, RetainedSnapshot)])
     });
     CliError::new(ErrorCode::SnapshotsDiffer, message).details(lines).hint(
         "keep all data directories as they are; `raft-ctl hash` compares the nodes' states, and \
-         --node N saves the snapshot of that node once a majority has its state; nothing was \
-         written",
+         --existing --node N saves the snapshot of that node once a majority has its state; \
+         nothing was written",
     )
 }
 
-/// Prints what would be saved. With `--trigger` that isn't known yet.
+/// Prints what would be saved. For a new snapshot, that isn't known yet.
 fn dry_run(args: &SnapshotSaveArgs, context: &Context, out: &mut Output) -> Result<(), CliError> {
-    let (description, json) = if args.trigger {
-        ClusterStatus::wait_for_leader(context)?;
-        ("a new snapshot".to_owned(), SaveJson::new(args, None, &[], None))
+    let selection = if takes_snapshot(args) {
+        fresh::wait_for_leader(context).map_err(fresh::suggest_existing)?;
+        None
     } else {
-        let (snapshot, sources) = select_snapshot(args, None, context)?;
-        let size = output::format_bytes(snapshot.id.bytes);
-        let description = format!("{} from {}  {size}", format_id(snapshot.id), sources[0].name);
-        (description, SaveJson::new(args, Some(snapshot), &sources[..1], None))
+        Some(select_snapshot(args, None, context)?)
     };
     // Reading a snapshot needs the same permission as taking one.
     dry_run::check_permission(IntendedAction::TakeSnapshot, context)?;
     if out.is_json() {
-        out.print_json(&json)
-    } else {
-        out.print_wrapped(&format!("{} {description}", styled(SUCCESS_STYLE, "would save")), 2)
+        let source = selection.as_ref().map_or(&[][..], |selection| &selection.sources[..1]);
+        return out.print_json(&SaveJson::new(args, selection.as_ref(), source, None));
     }
+    let label = styled(SUCCESS_STYLE, "would save");
+    let Some(Selection { snapshot, sources, staleness }) = selection else {
+        return out.print_line(format!("{label} a new snapshot"));
+    };
+    let (id, size) = (format_id(snapshot.id), output::format_bytes(snapshot.id.bytes));
+    out.print_wrapped(&format!("{label} {id} from {}  {size}", sources[0].name), 2)?;
+    staleness.map_or(Ok(()), |staleness| staleness.print(out))
 }

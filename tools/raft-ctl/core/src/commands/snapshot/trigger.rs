@@ -19,7 +19,7 @@ use crate::progress::Progress;
 
 /// How long to wait for the leader, unless `--timeout` is given: it may write many GiB while it
 /// serves clients.
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 #[derive(Serialize)]
 struct TriggerJson {
@@ -68,7 +68,7 @@ pub(super) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError>
 }
 
 /// Starts a snapshot, and waits until the leader has written it.
-pub(super) fn take_snapshot(context: &Context) -> Result<RetainedSnapshot, CliError> {
+fn take_snapshot(context: &Context) -> Result<RetainedSnapshot, CliError> {
     ClusterStatus::wait_for_leader(context)?;
     take_snapshot_with_timeout(context.timeout_or(DEFAULT_TIMEOUT), context)
 }
