@@ -5,7 +5,7 @@ use std::fmt;
 use std::io::{self, ErrorKind};
 
 use raft_model::Index;
-use raft_storage::IoCause;
+use raft_storage::{FileFormat, IoCause};
 
 use super::chronology::RestorablePeriod;
 use super::clock_step::ClockStep;
@@ -39,6 +39,9 @@ pub enum ArchiveError {
     UnsupportedVersion(String),
     #[error("{0} has no snapshot, so nothing can be restored")]
     Empty(String),
+    /// The archive looks empty, because a tool has packed and renamed its files.
+    #[error("the archive's file {path} is {format}")]
+    Packed { path: String, format: FileFormat },
     #[error("the archive doesn't have {point}")]
     NotArchived { point: RestorePoint, periods: Vec<RestorablePeriod> },
     #[error("the nodes were rolled back, so timelines {} and {} both have {point}", .timelines[0], .timelines[1])]
@@ -61,6 +64,8 @@ pub enum ArchiveError {
 pub enum FileErrorKind {
     Missing,
     Corrupt,
+    /// A tool has compressed the file, or wrapped it in a container.
+    Packed,
     /// No private key can decrypt the file, or its encryption header is corrupt.
     Undecryptable,
     /// The file has the content of another file in this archive.
@@ -108,6 +113,7 @@ impl FileErrorKind {
         match self {
             FileErrorKind::Missing => "missing",
             FileErrorKind::Corrupt | FileErrorKind::Undecryptable => "damaged",
+            FileErrorKind::Packed => "packed",
             FileErrorKind::Swapped => "swapped",
             FileErrorKind::ForeignCluster => "foreign",
             FileErrorKind::StateMismatch => "differs",
@@ -123,6 +129,12 @@ impl FileError {
 
     pub fn foreign_cluster(name: &FileName) -> FileError {
         FileError::new(FileErrorKind::ForeignCluster, name, "its content is from another cluster")
+    }
+
+    /// Returns an error if the file's first bytes show that it is packed.
+    pub fn packed(name: &FileName, prefix: &[u8]) -> Option<FileError> {
+        let format = FileFormat::detect(prefix).filter(|format| format.is_packed())?;
+        Some(FileError::new(FileErrorKind::Packed, name, format_args!("it is {format}")))
     }
 
     pub fn deleted(name: &FileName) -> FileError {

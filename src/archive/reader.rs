@@ -119,6 +119,9 @@ impl<'a> LogFileReader<'a> {
     }
 
     fn decode(&self, name: &FileName, content: Bytes) -> FileReadResult<LogFile> {
+        if let Some(error) = FileError::packed(name, &content) {
+            return Ok(Err(error));
+        }
         let plaintext =
             if name.is_encrypted() { self.decryptor.decrypt(name, content)? } else { Ok(content) };
         match plaintext {

@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use raft_storage::FileFormat;
 
 use super::error::ArchiveError;
 use super::file_name::{FULL_BACKUP_DIR, FileName, LOG_DIR};
@@ -180,6 +181,14 @@ impl ArchiveTarget {
         let result = reader.take(MAX_FILE_BYTES as u64).read_to_end(&mut bytes);
         result.map_err(|error| self.read_error(name, error))?;
         Ok(Some(bytes.into()))
+    }
+
+    /// Recognizes a file by its first bytes. `None` also if it can't be read.
+    pub(super) fn detect_format(&self, path: &str) -> Option<FileFormat> {
+        let mut prefix = Vec::new();
+        let reader = self.storage.open(&self.full_path(path)).ok()?;
+        reader.take(FileFormat::PREFIX_BYTES as u64).read_to_end(&mut prefix).ok()?;
+        FileFormat::detect(&prefix)
     }
 
     /// Reads the file of sizes. A missing one is empty.

@@ -2,9 +2,14 @@
 //! indexes for different entries. The archiver then starts a new *timeline*, which shares no file
 //! with the earlier ones.
 
+use std::collections::BTreeSet;
+
+use raft_model::log_target;
+
 use super::catalog::Catalog;
 use super::chronology::{Chronology, LocatedPoint, RestorablePeriod};
 use super::error::ArchiveError;
+use super::file_name::FileName;
 use super::log_dates::LogDates;
 use super::reader::{Decrypt, read_original_names};
 use super::target::ArchiveTarget;
@@ -21,12 +26,20 @@ impl Timeline {
     /// Lists the timelines that have files, the oldest first. There is at least one.
     pub fn read_all(archive: &ArchiveTarget) -> Result<Vec<Timeline>, ArchiveError> {
         let mut timelines = Vec::new();
+        let mut packed_error = None;
         for target in archive.list_timelines()? {
             let catalog = Catalog::read(&target)?;
+            packed_error = packed_error.or_else(|| find_packed_file(&target, &catalog));
             if !catalog.full_backups.is_empty() || !catalog.logs.is_empty() {
                 let chronology = Chronology::new(&catalog, LogDates::default(), &[]);
                 timelines.push(Timeline { target, catalog, chronology });
             }
+        }
+        if let Some(error) = packed_error {
+            if timelines.iter().all(|timeline| timeline.catalog.full_backups.is_empty()) {
+                return Err(error);
+            }
+            log::warn!(target: log_target::ARCHIVE, "{error}; such files count as missing until they are unpacked");
         }
         if timelines.is_empty() {
             return Err(ArchiveError::Empty(archive.to_string()));
@@ -91,6 +104,21 @@ impl Timeline {
         let RestorePoint::Time(time) = point else { return Ok(()) };
         self.chronology.check_not_repeated(time)
     }
+}
+
+/// Looks for a file that was replaced with a packed one, such as NAME.log with NAME.log.gz.
+fn find_packed_file(target: &ArchiveTarget, catalog: &Catalog) -> Option<ArchiveError> {
+    let listed: BTreeSet<String> = match catalog.unknown_paths[..] {
+        [] => return None,
+        _ => catalog.full_backups.iter().chain(&catalog.logs).map(FileName::path).collect(),
+    };
+    let replaces_file = |path: &&String| {
+        let stem = path.rsplit_once('.').map_or("", |(stem, _)| stem);
+        FileName::parse(stem).is_some_and(|name| name.kind.has_content()) && !listed.contains(stem)
+    };
+    let path = catalog.unknown_paths.iter().find(replaces_file)?;
+    let format = target.detect_format(path).filter(|format| format.is_packed())?;
+    Some(ArchiveError::Packed { path: target.full_path(path).escape_debug().to_string(), format })
 }
 
 fn not_found_error(timelines: &[Timeline], point: RestorePoint) -> ArchiveError {

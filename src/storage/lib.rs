@@ -142,8 +142,8 @@ pub use repair::{
 };
 pub use snapshot::write_snapshot;
 pub use snapshot::{
-    LoadedSnapshot, PayloadError, SnapshotFile, SnapshotFileError, SnapshotHeader, SnapshotSink,
-    SnapshotSource,
+    FileFormat, LoadedSnapshot, PayloadError, SnapshotFile, SnapshotFileError, SnapshotHeader,
+    SnapshotSink, SnapshotSource,
 };
 pub use startup::recovered::RecoveredStorage;
 pub use startup::report::{RecoveryReport, TornTail};

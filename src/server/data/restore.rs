@@ -1,5 +1,6 @@
 //! Implements `--restore`, which bootstraps a new cluster from a snapshot file.
 
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
 use raft_model::events::{LogEvent, log_event};
@@ -7,7 +8,8 @@ use raft_model::quoting::shell_quote_path;
 use raft_model::{BootstrapEntry, ClusterId, SnapshotId};
 use raft_state::machine::settings::Settings;
 use raft_storage::{
-    Disk, PayloadError, RestoreState, SnapshotFile, SnapshotFileError, SnapshotSink, StorageError,
+    Disk, FileFormat, PayloadError, RestoreState, SnapshotFile, SnapshotFileError, SnapshotSink,
+    StorageError,
 };
 
 use super::continuation::continuation_index;
@@ -37,9 +39,24 @@ pub(crate) struct RestoreInfo {
 
 impl<D: Disk> BackupFile<D> {
     pub(crate) fn open(disk: &D, path: &Path) -> Result<BackupFile<D>, ExitReason> {
+        // A pipe has the size 0, so it would look like a truncated snapshot.
+        if path.metadata().is_ok_and(|file| file.file_type().is_fifo()) {
+            return Err(ExitReason::Configuration(format!(
+                "{}: a snapshot can't be read from a pipe; nothing was restored: save it to a \
+                 file first",
+                path.display()
+            )));
+        }
         let opened =
             SnapshotFile::open(disk, path).map_err(|error| read_error_to_exit(path, error))?;
-        let file = opened.map_err(|file_error| snapshot_error_to_exit(path, file_error))?;
+        let file = opened.map_err(|file_error| match FileFormat::of_file(disk, path) {
+            None | Some(FileFormat::Snapshot) => snapshot_error_to_exit(path, file_error),
+            Some(format) => ExitReason::Configuration(format!(
+                "{} isn't a snapshot: it is {format}; nothing was restored: {}",
+                path.display(),
+                format.advice()
+            )),
+        })?;
         Ok(BackupFile { path: path.to_owned(), file })
     }
 

@@ -2,6 +2,7 @@
 //! store are byte-identical on every node.
 //!
 //! - `format`: the header, chunks and footer of the file;
+//! - `file_format`: tells a snapshot from other kinds of file;
 //! - `encoder`: produces that format from a [`SnapshotSource`];
 //! - `builder`: writes a snapshot incrementally and verifies it;
 //! - `export`: writes a snapshot to any writer;
@@ -15,6 +16,7 @@
 mod builder;
 mod encoder;
 mod export;
+mod file_format;
 mod format;
 mod quarantine;
 mod reader;
@@ -29,6 +31,7 @@ use std::path::Path;
 
 pub(super) use builder::build;
 pub use export::write_snapshot;
+pub use file_format::FileFormat;
 pub use format::SnapshotHeader;
 pub(super) use quarantine::quarantine_all;
 pub use raft_model::SnapshotSource;

@@ -118,6 +118,26 @@ fn format_2_restores_both_timelines() {
 }
 
 #[test]
+fn format_of_packed_file_is_named() {
+    let gzip = |path: &Path| run(Command::new("gzip").arg("-r").arg(path)).expect_code(0);
+    let fixture = ArchiveFixture::unpack();
+    let files = [&*fixture.full_backups[0], fixture.log_file_containing("value-4")];
+    for file in files {
+        gzip(file);
+        assert_contains(&Archive::local().run(&fixture.cluster, "ls").stderr, &["with gzip"]);
+        fs::rename(format!("{}.gz", file.display()), file).unwrap();
+    }
+    fixture.assert_verify_reports("packed", &files, "value-3");
+    let output = Archive::local().run(&fixture.cluster, "export");
+    assert_contains(&output.stderr, &["compressed with gzip", "unpack"]);
+
+    gzip(&fixture.cluster.directory().join("archive"));
+    let output = Archive::local().run(&fixture.cluster, "verify");
+    assert_contains(&output.stderr, &["compressed with gzip", "unpack"]);
+    output.expect_code(2);
+}
+
+#[test]
 fn missing_file_is_reported() {
     let fixture = ArchiveFixture::unpack();
     let file = fixture.log_file_containing("value-4");

@@ -3,6 +3,7 @@
 //! The survivors start a new epoch that excludes the lost nodes. Exit code 6 means that a command
 //! or a node was rejected.
 
+mod backups;
 mod lone_node;
 pub(crate) mod restore;
 mod revisions;

@@ -2,6 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use raft_storage::FileFormat;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
@@ -27,65 +28,12 @@ pub(super) const ARRAY_HINT: &str = "a JSON array, but import takes one object p
     `jq -c '.[] | {key, value: {b64: (.value // \"\")}}'`; if they are plain text, with \
     `jq -c '.[]'`";
 
-const REDIS_COMMANDS: &str = "a list of Redis commands, such as an append-only file: load it into \
-                              Redis, and use `--from redis://HOST:PORT`";
-
 const SUPPORTED_FORMATS: &str = "import takes JSON lines such as \
     {\"key\":\"user:1\",\"value\":\"ann\"}, a dump.rdb of Redis, or an export of etcd or Consul";
 
 /// The commands with which a file that loads data into Redis usually begins.
 const LOADING_COMMANDS: &str = "SET SETEX PSETEX SETNX MSET HSET HMSET LPUSH RPUSH SADD ZADD XADD \
                                 GEOADD INCR INCRBY DEL SELECT MULTI FLUSHDB FLUSHALL";
-
-/// A kind of binary file, which is recognized by its magic bytes.
-struct BinaryFormat {
-    /// Where in the file the magic bytes are.
-    offset: usize,
-    magic: &'static [u8],
-    /// What the file is, and what to do with it. It completes the sentence "the input is ...".
-    description: &'static str,
-}
-
-const fn with_leading_magic(magic: &'static [u8], description: &'static str) -> BinaryFormat {
-    BinaryFormat { offset: 0, magic, description }
-}
-
-const BINARY_FORMATS: &[BinaryFormat] = &[
-    with_leading_magic(
-        b"RAFTSNAP",
-        "a snapshot: `raft --restore FILE` makes a new cluster from it",
-    ),
-    with_leading_magic(
-        b"RAFTSEGM",
-        "a segment of a node's log: `raft-ctl log dump` shows its entries",
-    ),
-    BinaryFormat {
-        offset: 16,
-        magic: b"\xed\xda\x0c\xed",
-        description: "an etcd database (bbolt): start etcd with it, and use `--from etcd://HOST:PORT`",
-    },
-    // An append-only file begins with `SELECT`, or with a timestamp.
-    with_leading_magic(b"*2\r", REDIS_COMMANDS),
-    with_leading_magic(b"#TS:", REDIS_COMMANDS),
-    with_leading_magic(
-        b"file appendonly",
-        "the manifest of an append-only file: start Redis with it, and use \
-         `--from redis://HOST:PORT`",
-    ),
-    with_leading_magic(b"SQLite format 3\0", "an SQLite database, not JSON lines"),
-    with_leading_magic(
-        b"\x1f\x8b",
-        "compressed with gzip: use `gzip -dc FILE | raft-ctl import -`",
-    ),
-    with_leading_magic(
-        b"\x28\xb5\x2f\xfd",
-        "compressed with zstd: use `zstd -dc FILE | raft-ctl import -`",
-    ),
-    with_leading_magic(b"\xfd7zXZ\0", "compressed with xz: use `xz -dc FILE | raft-ctl import -`"),
-    with_leading_magic(b"BZh", "compressed with bzip2: use `bzip2 -dc FILE | raft-ctl import -`"),
-    with_leading_magic(b"PK\x03\x04", "a zip file: unpack it first"),
-    BinaryFormat { offset: 256, magic: b"\0ustar", description: "a tarball: unpack it first" },
-];
 
 /// The fields by which the exports of other stores are recognized.
 #[derive(Deserialize)]
@@ -145,11 +93,14 @@ fn is_base64(field: &Value) -> bool {
 
 /// Returns a hint if this first line of a file matches a known binary format.
 pub(super) fn binary_file_hint(line: &[u8]) -> Option<String> {
-    let format = BINARY_FORMATS.iter().find(|format| {
-        let from_offset = line.get(format.offset..).unwrap_or_default();
-        from_offset.starts_with(format.magic)
-    })?;
-    Some(format!("the input is {}", format.description))
+    let format = FileFormat::detect(line)?;
+    let advice = match format {
+        // These are formats that the import reads.
+        FileFormat::Json | FileFormat::RedisDump => return None,
+        FileFormat::Compressed(program) => format!("use `{program} -dc FILE | raft-ctl import -`"),
+        _ => format.advice(),
+    };
+    Some(format!("the input is {format}: {advice}"))
 }
 
 /// Returns a hint if this first line of a file looks like Redis commands or CSV.

@@ -11,6 +11,9 @@ use crate::codes::ErrorCode;
 use crate::error::CliError;
 use crate::exit::Exit;
 
+pub(crate) const PACKED_FILES_HINT: &str =
+    "unpack the archive's files in place, under their original names";
+
 /// A `CliError` that is propagated through the archive library as an error source.
 #[derive(Debug, thiserror::Error)]
 struct WrappedCliError(CliError);
@@ -52,6 +55,7 @@ impl From<ArchiveError> for CliError {
                 .hint("use the version of raft-ctl that wrote the archive"),
             ArchiveError::Empty(_) => with_code(ErrorCode::NotArchived)
                 .hint("check TARGET; `raft-ctl backup follow` fills it"),
+            ArchiveError::Packed { .. } => with_code(ErrorCode::Usage).hint(PACKED_FILES_HINT),
             ArchiveError::NotArchived { point, periods } => {
                 let hint =
                     unix_time_hint(*point).unwrap_or_else(|| "nothing was written".to_owned());
@@ -64,11 +68,10 @@ impl From<ArchiveError> for CliError {
             ArchiveError::AmbiguousTime { .. } => with_code(ErrorCode::Usage)
                 .hint("give an index from `raft-ctl backup log`, or a time from `raft-ctl backup ls`"),
             ArchiveError::Unrestorable { file_errors, last_restorable, .. } => {
-                let is_key_missing = file_errors
-                    .iter()
-                    .any(|file_error| file_error.kind == FileErrorKind::Undecryptable);
+                let has_error = |kind| file_errors.iter().any(|file_error| file_error.kind == kind);
                 let hint = match last_restorable {
-                    _ if is_key_missing => MISSING_KEY_HINT.to_owned(),
+                    _ if has_error(FileErrorKind::Undecryptable) => MISSING_KEY_HINT.to_owned(),
+                    _ if has_error(FileErrorKind::Packed) => PACKED_FILES_HINT.to_owned(),
                     Some((index, time)) => format!(
                         "nothing was written; the last moment before that is {time}: use --until {index}"
                     ),

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use raft_archive::{
     ArchiveTarget, ClusterHash, FileError, FileErrorKind, FileName, FileReadResult,
 };
-use raft_storage::{RealDisk, SnapshotFile};
+use raft_storage::{FileFormat, RealDisk, SnapshotFile};
 
 use super::encryption::{Identities, decryption_error};
 use crate::error::CliError;
@@ -46,7 +46,15 @@ impl FullBackupFile {
         };
         let mut file = SpoolFile::create()?;
         let Some(input) = target.open(name)? else { return Ok(Err(FileError::deleted(name))) };
-        let mut input: Box<dyn Read> = Box::new(TargetReader(input));
+        let (mut input, mut prefix) = (TargetReader(input), Vec::new());
+        let result = input.by_ref().take(FileFormat::PREFIX_BYTES as u64).read_to_end(&mut prefix);
+        if let Err(error) = result {
+            return read_error(error);
+        }
+        if let Some(error) = FileError::packed(name, &prefix) {
+            return Ok(Err(error));
+        }
+        let mut input: Box<dyn Read> = Box::new(io::Cursor::new(prefix).chain(input));
         if name.is_encrypted() {
             input = match identities.decrypt_reader(input) {
                 Ok(plaintext) => plaintext,

@@ -10,6 +10,7 @@ use std::time::SystemTime;
 pub(crate) use raft_archive::WallTime;
 
 pub(crate) use self::encryption::{Identities, MISSING_KEY_HINT, Recipients};
+pub(crate) use self::errors::PACKED_FILES_HINT;
 pub(crate) use self::full_backup::FullBackupFile;
 pub(crate) use self::target::open_target;
 

@@ -4,9 +4,11 @@ mod directory;
 mod owner;
 mod s3;
 
+use std::path::Path;
 use std::sync::Arc;
 
 use raft_archive::{ArchiveTarget, ListedObject, ObjectStore, Upload};
+use raft_storage::{FileFormat, RealDisk};
 
 use self::directory::DirectoryStore;
 use self::s3::S3Store;
@@ -20,7 +22,10 @@ const URL_SCHEMES: [&str; 9] = ["s3", "s3a", "gs", "gcs", "b2", "r2", "http", "h
 pub(crate) fn open_target(location: &str) -> Result<ArchiveTarget, CliError> {
     let storage: Arc<dyn ObjectStore> = match location.strip_prefix("s3://") {
         Some(bucket_and_prefix) => Arc::new(S3Store::new(bucket_and_prefix)?),
-        None if is_path(location) => Arc::new(DirectoryStore::new(location.into())),
+        None if is_path(location) => {
+            reject_file(Path::new(location))?;
+            Arc::new(DirectoryStore::new(location.into()))
+        }
         None => {
             return Err(CliError::usage("TARGET must be a directory, or s3://BUCKET/PREFIX").hint(
                 "set the server address in AWS_ENDPOINT_URL; write ./ before a directory whose \
@@ -31,6 +36,14 @@ pub(crate) fn open_target(location: &str) -> Result<ArchiveTarget, CliError> {
     Ok(ArchiveTarget::new(location, storage, |count, job| {
         parallel_map(0..count, job);
     }))
+}
+
+/// Names the format of a file that was given in place of an archive's directory.
+fn reject_file(path: &Path) -> Result<(), CliError> {
+    let format = path.is_file().then(|| FileFormat::of_file(&RealDisk, path)).flatten();
+    let Some(format) = format else { return Ok(()) };
+    let message = format!("{} isn't the directory of an archive: it is {format}", path.display());
+    Err(CliError::usage(message).hint(format.advice()))
 }
 
 fn is_path(location: &str) -> bool {

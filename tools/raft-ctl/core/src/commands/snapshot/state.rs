@@ -9,7 +9,7 @@ use raft_commands::redis::typed_scan::{
 };
 use raft_state::kv::{LoadError, Loader, Machine, Scan, State};
 use raft_state::machine::custom;
-use raft_storage::{PayloadError, RealDisk, SnapshotFile};
+use raft_storage::{FileFormat, PayloadError, RealDisk, SnapshotFile};
 
 use crate::codes::ErrorCode;
 use crate::error::CliError;
@@ -19,18 +19,25 @@ const PAGE_BYTES: u32 = 1 << 20;
 
 /// Opens a snapshot file, reading only its header and footer.
 pub(super) fn open_snapshot(path: &Path) -> Result<SnapshotFile<RealDisk>, CliError> {
-    reject_pipe(path)?;
+    reject_other_input(path)?;
     SnapshotFile::open(&RealDisk, path)?.map_err(|error| corruption_error(path, &error))
 }
 
-/// A pipe has the size 0, so it would look like a truncated snapshot.
-pub(super) fn reject_pipe(path: &Path) -> Result<(), CliError> {
+/// Rejects what would look like a corrupt snapshot: a pipe, whose size is 0, and a file of another
+/// format.
+pub(super) fn reject_other_input(path: &Path) -> Result<(), CliError> {
     let is_pipe = path.metadata().map_or(path == Path::new("-"), |file| file.file_type().is_fifo());
     if is_pipe {
         let message = "a snapshot can't be read from a pipe, because it is read from both ends";
         return Err(CliError::new(ErrorCode::LocalIo, message).hint("save it to a file first"));
     }
-    Ok(())
+    match FileFormat::of_file(&RealDisk, path) {
+        None | Some(FileFormat::Snapshot) => Ok(()),
+        Some(format) => {
+            let message = format!("{} isn't a snapshot: it is {format}", path.display());
+            Err(CliError::usage(message).hint(format.advice()))
+        }
+    }
 }
 
 pub(in crate::commands) fn load_store(path: &Path) -> Result<Machine, CliError> {

@@ -59,7 +59,7 @@ pub fn run(args: &SnapshotFileArgs, out: &mut Output) -> Result<Exit, CliError> 
 
 /// Reads the whole file. Corruption goes into the report instead of being returned as an error.
 fn verify_file(path: &Path) -> Result<VerificationReport, CliError> {
-    super::state::reject_pipe(path)?;
+    super::state::reject_other_input(path)?;
     let file = SnapshotFile::open(&RealDisk, path)?.ok();
     let header = file.as_ref().map(|file| (file.id(), file.header().clone()));
     let mut progress = Progress::bytes(file.map_or(0, |file| file.chunk_stats().1));

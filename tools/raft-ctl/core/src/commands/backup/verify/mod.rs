@@ -17,7 +17,7 @@ use serde::Serialize;
 use super::Archive;
 use super::ls::{self, RecoveryWindowJson};
 use super::replay_machine::ReplayMachine;
-use crate::archive::MISSING_KEY_HINT;
+use crate::archive::{MISSING_KEY_HINT, PACKED_FILES_HINT};
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, ERROR_STYLE, JSON_VERSION, Output, SUCCESS_STYLE, styled};
@@ -126,6 +126,7 @@ fn file_error_json(
     let is_log_file = name.is_some_and(|name| name.kind == FileKind::Log);
     let remedy = match later_backup {
         _ if kind == FileErrorKind::Undecryptable => MISSING_KEY_HINT.to_owned(),
+        _ if kind == FileErrorKind::Packed => PACKED_FILES_HINT.to_owned(),
         _ if kind == FileErrorKind::Overdue => {
             "look at the output of `raft-ctl backup follow`".to_owned()
         }
