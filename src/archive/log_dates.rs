@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
-use std::iter;
+use std::{iter, mem};
 
 use raft_model::{ClockOffset, EntryKind, EntryRef, Index, LogId, LogTime, Term};
 
@@ -100,6 +100,25 @@ impl LogDates {
         (range.term == id.term && id.index <= range.last_index).then_some(range.offset)
     }
 
+    fn insert(&mut self, mut range: DatedRange) {
+        let first_index = range.offset.first_index;
+        match self.0.get_mut(&first_index) {
+            None => _ = self.0.insert(first_index, range),
+            Some(known) if known.offset == range.offset => {
+                known.last_index = known.last_index.max(range.last_index);
+            }
+            // A gap hides a rollback, after which the cluster has reused the index. The later offset
+            // is certain only from the entry that records it.
+            Some(known) => {
+                if known.last_index > range.last_index {
+                    mem::swap(known, &mut range);
+                    range.start = None;
+                }
+                self.0.entry(range.last_index).or_insert(range);
+            }
+        }
+    }
+
     pub(super) fn ranges(&self) -> impl Iterator<Item = &DatedRange> {
         self.0.values()
     }
@@ -149,9 +168,7 @@ impl DateSearch {
         for entry in file.iter() {
             let LogId { term, index } = entry.id();
             if let Some(offset) = clock_offset(entry) {
-                let new_range = DatedRange { offset, term, last_index: index, start: None };
-                let range = self.dates.0.entry(offset.first_index).or_insert(new_range);
-                range.last_index = range.last_index.max(index);
+                self.dates.insert(DatedRange { offset, term, last_index: index, start: None });
             } else if entry.kind() == EntryKind::CHECKPOINT {
                 self.undated_index = self.undated_index.max(index);
             }
