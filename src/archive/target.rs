@@ -3,6 +3,7 @@
 use std::fmt;
 use std::io::{self, ErrorKind, Read, Write};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use raft_storage::FileFormat;
@@ -10,6 +11,7 @@ use raft_storage::FileFormat;
 use super::error::ArchiveError;
 use super::file_name::{FULL_BACKUP_DIR, FileName, LOG_DIR};
 use super::log_file::MAX_FILE_BYTES;
+use super::timestamp::saturating_ms;
 
 /// The first timeline's files are at the root of the archive. Each later
 /// [timeline](super::Timeline), which starts when all nodes are rolled back, has its own directory.
@@ -18,6 +20,10 @@ const TIMELINES_DIR: &str = "timelines/";
 
 /// The file in which archivers keep the sizes of the other files, at the root of the archive.
 const SIZES_FILE: &str = "sizes";
+
+/// The directory of the marker whose name is the retention period in milliseconds, at the root of
+/// the archive. An archiver with write-only credentials can list names, but not read files.
+const RETENTION_DIR: &str = "retention/";
 
 /// The number of small requests that are sent in parallel. Their cost is dominated by latency, not
 /// size.
@@ -189,6 +195,31 @@ impl ArchiveTarget {
         let reader = self.storage.open(&self.full_path(path)).ok()?;
         reader.take(FileFormat::PREFIX_BYTES as u64).read_to_end(&mut prefix).ok()?;
         FileFormat::detect(&prefix)
+    }
+
+    pub(super) fn list_retention_periods(&self) -> Result<Vec<Duration>, ArchiveError> {
+        let paths = self.with_timeline(FIRST_TIMELINE).list(RETENTION_DIR)?;
+        let parse = |path: &String| path.strip_prefix(RETENTION_DIR)?.parse().ok();
+        Ok(paths.iter().filter_map(parse).map(Duration::from_millis).collect())
+    }
+
+    /// Stores the marker for `new`, and only then deletes the others among `old`.
+    pub(super) fn replace_retention_periods(
+        &self,
+        old: &[Duration],
+        new: Duration,
+    ) -> Result<(), ArchiveError> {
+        let to_path = |period: &Duration| format!("{RETENTION_DIR}{}", saturating_ms(*period));
+        let (kept, outdated): (Vec<_>, Vec<_>) =
+            old.iter().map(to_path).partition(|path| *path == to_path(&new));
+        let replace = || {
+            if kept.is_empty() {
+                self.storage.create(&to_path(&new))?.finish()?;
+            }
+            outdated.iter().try_for_each(|path| self.storage.delete(path))
+        };
+        let root = self.with_timeline(FIRST_TIMELINE);
+        replace().map_err(|error| root.storage_error(RETENTION_DIR, "written", error))
     }
 
     /// Reads the file of sizes. A missing one is empty.

@@ -144,6 +144,6 @@ pub(super) const fn log_time_ms(time: LogTime) -> u64 {
     time.0 / NANOS_PER_MILLISECOND
 }
 
-fn saturating_ms(duration: Duration) -> u64 {
+pub(super) fn saturating_ms(duration: Duration) -> u64 {
     duration.as_millis().try_into().unwrap_or(u64::MAX)
 }

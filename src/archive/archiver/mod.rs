@@ -19,6 +19,7 @@ mod full_backups;
 mod log_shipper;
 mod merge;
 mod retention;
+mod retention_period;
 mod source;
 mod state;
 mod tail;
@@ -35,6 +36,7 @@ use self::file_sizes::FileSizes;
 use self::full_backups::FullBackupScheduler;
 use self::log_shipper::LogShipper;
 use self::merge::LogMerger;
+use self::retention_period::RetentionPeriod;
 use self::state::ArchiverState;
 use super::file_name::{FileTag, hour_directory};
 use super::target::ListedFile;
@@ -62,7 +64,8 @@ pub struct ArchiverConfig {
     /// How often the new entries are stored.
     pub shipping_interval: Duration,
     pub full_backup_interval: Duration,
-    pub retention_period: Duration,
+    /// With `None`, the period that the archive records applies.
+    pub retention_period: Option<Duration>,
     /// The number of small files that are merged into one. A value below 2 disables merging.
     pub files_per_merge: usize,
     /// Identifies the public keys for which files are encrypted. `None` without encryption.
@@ -85,6 +88,7 @@ pub struct Archiver {
     cluster_hash: ClusterHash,
     state: Mutex<ArchiverState>,
     sizes: Mutex<FileSizes>,
+    retention_period: Mutex<RetentionPeriod>,
 }
 
 impl Archiver {
@@ -111,6 +115,7 @@ impl Archiver {
             cluster_hash,
             state: Mutex::default(),
             sizes: Mutex::default(),
+            retention_period: Mutex::default(),
         };
         let last_index =
             with_retries(&*archiver.io, SHORT_BACKOFF, || tail::check_archive(&archiver))?;
@@ -171,6 +176,10 @@ impl Archiver {
 
     fn lock_sizes(&self) -> MutexGuard<'_, FileSizes> {
         self.sizes.lock().expect("the sizes mutex isn't poisoned")
+    }
+
+    fn lock_retention_period(&self) -> MutexGuard<'_, RetentionPeriod> {
+        self.retention_period.lock().expect("the retention mutex isn't poisoned")
     }
 
     /// Returns a copy of the shared state.

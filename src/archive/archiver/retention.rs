@@ -25,18 +25,20 @@ const MAX_PASS_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Runs one retention pass. Returns the delay until the next call.
 pub(super) fn run(archiver: &Archiver) -> Result<Duration, ArchiveError> {
+    let (period, record_result) = archiver.sync_retention_period();
+    let Some(period) = period else { return record_result.map(|()| MAX_PASS_INTERVAL) };
     let (target, _) = archiver.current_timeline();
     // This needs the leader, so nothing expires once the cluster is lost.
-    let cutoff = retention_cutoff(archiver, &LogSource::connect(archiver)?);
+    let cutoff = current_time(archiver, &LogSource::connect(archiver)?).saturating_sub(period);
     delete_expired(archiver, &target, cutoff)?;
-    Ok(archiver.config.retention_period.clamp(MIN_PASS_INTERVAL, MAX_PASS_INTERVAL))
+    record_result.map(|()| period.clamp(MIN_PASS_INTERVAL, MAX_PASS_INTERVAL))
 }
 
-/// Returns the start of the retention period, by the clock that puts it earlier.
-fn retention_cutoff(archiver: &Archiver, source: &LogSource) -> DualTimestamp {
+/// Returns the time by the clock that is further behind.
+fn current_time(archiver: &Archiver, source: &LogSource) -> DualTimestamp {
     let own_time = source.head.timestamp;
     let wall = own_time.wall.min(dating::current_date(archiver, source).wall);
-    DualTimestamp { wall, ..own_time }.saturating_sub(archiver.config.retention_period)
+    DualTimestamp { wall, ..own_time }
 }
 
 /// Returns the full backup to which the horizon may move: `candidate`, unless the archive would
@@ -76,7 +78,7 @@ fn select_horizon<'a>(
     }
 }
 
-fn is_horizon_marked(backup_files: &[FileName], horizon: Index) -> bool {
+pub(super) fn is_horizon_marked(backup_files: &[FileName], horizon: Index) -> bool {
     backup_files.iter().any(|name| name.kind == FileKind::Horizon && name.last.index >= horizon)
 }
 
@@ -147,7 +149,10 @@ fn delete_timeline(
 }
 
 /// Returns the full backup from which a restore to `cutoff` starts.
-fn oldest_needed_backup(backup_files: &[FileName], cutoff: DualTimestamp) -> Option<&FileName> {
+pub(super) fn oldest_needed_backup(
+    backup_files: &[FileName],
+    cutoff: DualTimestamp,
+) -> Option<&FileName> {
     backup_files.iter().rfind(|name| {
         name.kind == FileKind::FullBackup && name.timestamp.is_certainly_before(cutoff)
     })

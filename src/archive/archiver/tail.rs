@@ -38,6 +38,8 @@ pub(super) fn check_archive(archiver: &Archiver) -> Result<Option<Index>, Archiv
         if let Some(newest) = with_content.max_by_key(|name| name.end_position()) {
             last_index = Some(newest.last.index);
             is_encrypted = newest.is_encrypted();
+            let backup_files = names_of(&archiver.list_backup_files(&target)?);
+            archiver.lock_retention_period().inspect_timeline(&backup_files, newest);
         }
         *archiver.lock_state() = ArchiverState::for_timeline(target.timeline());
     }

@@ -82,7 +82,8 @@ archive:
   target: ""
   # A Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, and AWS_REGION or AWS_ENDPOINT_URL.
   envSecret: ""
-  keep: 7d
+  # How far back you can restore. If this is empty, the archive keeps its period, which is 7d for a new one.
+  keep: ""
   # Public keys of age. Without any, the archive isn't encrypted.
   recipients: []
   # A job that replays the whole archive. It has the resources of a node.

@@ -42,7 +42,7 @@ fn refresh_during_a_repair_starts_no_full_backup() {
         config: ArchiverConfig {
             shipping_interval: Duration::from_secs(1),
             full_backup_interval: Duration::from_secs(1000),
-            retention_period: Duration::from_secs(1000),
+            retention_period: None,
             files_per_merge: 0,
             key_set: None,
             allows_plaintext: true,
@@ -55,6 +55,7 @@ fn refresh_during_a_repair_starts_no_full_backup() {
             ..ArchiverState::for_timeline(FIRST_TIMELINE)
         }),
         sizes: Mutex::default(),
+        retention_period: Mutex::default(),
     });
     assert!(matches!(run(&archiver), Err(ArchiveError::NoLeader)));
     assert_eq!(snapshot_count.load(Ordering::Relaxed), 0);

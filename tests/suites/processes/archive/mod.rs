@@ -12,6 +12,7 @@ mod operator_errors;
 mod point_in_time;
 mod repair;
 mod replaced_cluster;
+mod retention;
 mod rollbacks;
 mod s3;
 mod service;

@@ -24,7 +24,9 @@ spec:
             - backup
             - follow
             - {{ quote .Values.archive.target }}
-            - {{ print "--keep=" .Values.archive.keep | quote }}
+            {{- with .Values.archive.keep }}
+            - {{ print "--keep=" . | quote }}
+            {{- end }}
             {{- range .Values.archive.recipients }}
             - {{ print "--recipient=" . | quote }}
             {{- end }}

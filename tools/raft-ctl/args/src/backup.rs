@@ -120,9 +120,12 @@ pub struct FollowArgs {
     #[command(flatten)]
     pub archive: ArchiveWriteArgs,
     /// Retention period: keep the files needed to restore any point within it, and delete the rest
-    #[arg(long, value_name = "TIME", default_value = "7d", value_parser = parse_retention)]
+    ///
+    /// The archive records the period, which applies until you give another. A new archive keeps
+    /// 7d by default.
+    #[arg(long, value_name = "TIME", value_parser = parse_retention)]
     #[arg(env = "RAFT_ARCHIVE_KEEP")]
-    pub keep: Retention,
+    pub keep: Option<Retention>,
     /// Store a full backup at this interval, if anything has changed
     #[arg(long, value_name = "TIME", default_value = "6h", value_parser = parse::long_duration)]
     #[arg(env = "RAFT_ARCHIVE_BASE_INTERVAL")]

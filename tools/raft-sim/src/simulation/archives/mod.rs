@@ -60,7 +60,7 @@ pub(super) fn run(scenario: &Scenario, is_verbose: bool) -> RunReport {
     let config = random_config(&mut rng);
     let main = SimProcess::new_main(ArchiveSimulation::new(
         scenario.seed,
-        config.retention_period,
+        config.retention_period.expect("the random configuration has a period"),
         is_verbose,
     ));
     main.sim().log_event(|| format!("{config:?}"));
@@ -105,7 +105,7 @@ fn random_config(rng: &mut Random) -> ArchiverConfig {
     ArchiverConfig {
         shipping_interval: Duration::from_millis(rng.log_uniform(700, 3000)),
         full_backup_interval: Duration::from_secs(rng.log_uniform(30, 2000)),
-        retention_period: Duration::from_secs(rng.log_uniform(30, 1000)),
+        retention_period: Some(Duration::from_secs(rng.log_uniform(30, 1000))),
         files_per_merge: rng.log_uniform(1, 40) as usize,
         key_set: rng.flip_coin().then_some(KeySetId(1)),
         allows_plaintext: false,

@@ -15,7 +15,11 @@ pub(super) struct EventPrinter<'a>(pub(super) &'a ArchiverConfig);
 #[serde(tag = "event", rename_all = "snake_case")]
 enum EventFields {
     /// The archiver has started.
-    Following { after_index: Option<u64>, keep_seconds: Seconds, base_interval_seconds: Seconds },
+    Following {
+        after_index: Option<u64>,
+        keep_seconds: Option<Seconds>,
+        base_interval_seconds: Seconds,
+    },
     /// A full backup was stored.
     Base { index: u64, bytes: u64 },
     /// These entries were skipped, and can't be restored.
@@ -55,7 +59,7 @@ impl EventPrinter<'_> {
         match event {
             ArchiverEvent::Started { after } => EventFields::Following {
                 after_index: after.map(|index| index.0),
-                keep_seconds: Seconds(self.0.retention_period),
+                keep_seconds: self.0.retention_period.map(Seconds),
                 base_interval_seconds: Seconds(self.0.full_backup_interval),
             },
             ArchiverEvent::CaughtUp => EventFields::CaughtUp,
@@ -86,8 +90,9 @@ impl EventPrinter<'_> {
                     Some(index) => format!("continuing after entry {index}"),
                     None => "beginning a new archive".to_owned(),
                 };
-                let [retention, interval] = [self.0.retention_period, self.0.full_backup_interval]
-                    .map(output::format_duration);
+                let retention = self.0.retention_period.map(output::format_duration);
+                let retention = retention.as_deref().unwrap_or("all files");
+                let interval = output::format_duration(self.0.full_backup_interval);
                 format!("{start}; keeping {retention}, with a full backup every {interval}")
             }
             ArchiverEvent::FullBackupStored { index, bytes } => {

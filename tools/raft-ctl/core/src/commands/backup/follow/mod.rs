@@ -36,7 +36,7 @@ use crate::signals;
 const ONE_SHOT_CONFIG: ArchiverConfig = ArchiverConfig {
     shipping_interval: Duration::from_secs(1),
     full_backup_interval: Duration::MAX,
-    retention_period: Duration::MAX,
+    retention_period: None,
     files_per_merge: 0,
     key_set: None,
     allows_plaintext: false,
@@ -65,7 +65,7 @@ fn run_archiver(
     let config = ArchiverConfig {
         shipping_interval: args.interval,
         full_backup_interval: args.base_interval,
-        retention_period: args.keep.duration,
+        retention_period: args.keep.map(|keep| keep.duration),
         files_per_merge: args.merge.into(),
         id: rand::random(),
         ..ONE_SHOT_CONFIG
@@ -86,6 +86,15 @@ fn run_archiver(
             "the nodes know of an archive, but TARGET is empty: if it was there, check its mount"
         );
     }
+    // The retention task repeats this, and reports a failure.
+    let (retention_period, result) = handle.archiver.sync_retention_period();
+    if retention_period.is_none() && result.is_ok() {
+        log::warn!(
+            "the archive doesn't record its retention period, so nothing expires until you pass \
+             --keep once"
+        );
+    }
+    let config = ArchiverConfig { retention_period, ..config };
     for task in Archiver::TASKS {
         // These tasks run until they fail, so they return only an error.
         handle.spawn_task(move |archiver| Err(task(archiver)));
@@ -127,14 +136,15 @@ pub(super) fn run_full_backup(
 }
 
 fn warn_about_retention(args: &FollowArgs) {
-    let retention = output::format_duration(args.keep.duration);
-    if args.keep.is_ambiguous {
+    let Some(keep) = args.keep else { return };
+    let retention = output::format_duration(keep.duration);
+    if keep.is_ambiguous {
         log::warn!(
             "the M of --keep may mean minutes or months, so the archive keeps {retention}: \
              write m or d"
         );
     }
-    if args.keep.duration < args.base_interval {
+    if keep.duration < args.base_interval {
         let interval = output::format_duration(args.base_interval);
         log::warn!(
             "--keep is {retention}, less than the --base-interval of {interval}: soon after \
