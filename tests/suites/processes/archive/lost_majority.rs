@@ -7,6 +7,7 @@ use raft_test_cluster::harness::{
     Cluster, ClusterSpec, assert_contains, json_string_field, number_after,
 };
 
+use super::undo::run_recipe;
 use super::{Archive, json_u64, restore_cluster};
 use crate::recovery::destroy_nodes;
 
@@ -17,9 +18,12 @@ fn lose_majority(archive: &Archive) -> Cluster {
     archive.wait_until_caught_up(&cluster);
     cluster.client().put_until_acked("replicated", "old");
     cluster.client().put_until_acked("deleted", "old");
+    cluster.client().put_until_acked("outdated", "old");
     cluster.wait_for_convergence();
     cluster.node(3).shut_down();
     cluster.client().put_until_acked("missed", "yes");
+    cluster.client().put_until_acked("outdated", "missed");
+    cluster.client().put_until_acked("replicated", "missed");
     cluster.ctl("del deleted");
     archive.wait_until_caught_up(&cluster);
     destroy_nodes(&mut cluster, &[1, 2]);
@@ -43,10 +47,14 @@ fn recovery_plan_points_to_archive_that_has_all_writes() {
 
     archive.run(&cluster, "restore restored.snap").expect_code(0);
     restore_cluster(&mut cluster, "restored.snap");
-    assert_eq!(Vec::from_iter(cluster.client().scan().into_keys()), ["missed", "replicated"]);
+    assert_eq!(
+        Vec::from_iter(cluster.client().scan().into_keys()),
+        ["missed", "outdated", "replicated"]
+    );
 }
 
 #[test]
+#[ignore = "needs jq"]
 fn recovered_cluster_imports_missed_writes_and_keeps_new_ones() {
     let archive = Archive::local();
     let mut cluster = lose_majority(&archive);
@@ -68,7 +76,8 @@ fn recovered_cluster_imports_missed_writes_and_keeps_new_ones() {
         exported.lines().filter(|line| json_u64(line, "mod_index") > survivor_last_index);
     fs::write(cluster.directory().join("missed.jsonl"), Vec::from_iter(missed_writes).join("\n"))
         .unwrap();
-    cluster.ctl("import missed.jsonl");
+    run_recipe(&cluster, "recovery.md", "newer.jsonl", ("LAST", archive_last_index));
+    assert_eq!(client.get("outdated").as_deref(), Some("missed"));
     assert_eq!(client.get("missed").as_deref(), Some("yes"));
     assert_eq!(client.get("replicated").as_deref(), Some("new"));
 

@@ -2,13 +2,15 @@
 //! a running cluster. Redis and etcd clients check the results.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use raft_commands::etcd::lease_session_name;
 use raft_state::kv::{Action, TransactionBuilder};
 use raft_test_cluster::harness::{
-    Cluster, ClusterSpec, Process, ProcessOutput, assert_contains, run, wait_until,
+    Cluster, ClusterSpec, Process, ProcessOutput, assert_contains, binary_path, isolated_command,
+    repo_path, run, wait_until,
 };
 
 use super::{Archive, json_u64};
@@ -126,9 +128,48 @@ fn key_of_short_lease_is_restored_only_if_lease_was_kept_alive() {
     }
 
     client.ensure_session(&session, Some(Duration::from_secs(5000))).unwrap();
-    deployment.cluster.ctl("import keys.jsonl");
+    deployment.cluster.ctl("import keys.jsonl --overwrite");
     assert_eq!(deployment.etcdctl("get service"), "service\nold\n");
     assert_eq!(deployment.lease_id("service"), lease);
+}
+
+#[test]
+#[ignore = "needs jq"]
+fn undo_restores_damaged_keys_and_keeps_a_later_fix() {
+    let deployment = Deployment::start();
+    let (cluster, mut redis) = (&deployment.cluster, deployment.gate.connect());
+    let _: () = redis_query(&mut redis, "MSET user:broken 1 user:deleted 1 user:fixed 1").unwrap();
+    let exported = deployment.export("user:", deployment.wait_until_archived()).stdout;
+    fs::write(cluster.directory().join("users.jsonl"), exported).unwrap();
+    let _: () = redis_query(&mut redis, "MSET user:broken 0 user:fixed 0").unwrap();
+    let mistake = json_u64(&cluster.ctl("get user:broken --json"), "mod_index");
+    cluster.ctl("del user:deleted");
+    cluster.ctl("put user:fixed 2");
+
+    let mut values = || redis_query(&mut redis, "MGET user:broken user:deleted user:fixed");
+    cluster.try_ctl("import users.jsonl").expect_code(1);
+    assert_eq!(values(), Ok([0, 1, 2]));
+    run_recipe(cluster, "restore.md", "damaged.jsonl", ("1033", mistake));
+    assert_eq!(values(), Ok([1, 1, 2]));
+}
+
+/// Runs the shell blocks of a how-to that mention `file`, with `index` instead of `placeholder`.
+pub(super) fn run_recipe(
+    cluster: &Cluster,
+    page: &str,
+    file: &str,
+    (placeholder, index): (&str, u64),
+) {
+    let page = fs::read_to_string(repo_path(&format!("docs/guide/how-to/{page}")))
+        .expect("failed to read the page");
+    let blocks = page.split("```").filter_map(|block| block.strip_prefix("sh\n"));
+    let script: String = blocks.filter(|block| block.contains(file)).collect();
+    let script = script.replace(placeholder, &index.to_string());
+    let prelude = r#"set -eo pipefail; raft-ctl() { "$0" --timeout 50s "$@"; }"#;
+    let mut shell = isolated_command(Path::new("bash"));
+    shell.args(["-c", &format!("{prelude}\n{script}")]).arg(binary_path("raft-ctl"));
+    shell.current_dir(cluster.directory()).env("RAFT_CONFIG", cluster.config_path());
+    run(&mut shell).expect_code(0);
 }
 
 #[test]
@@ -149,7 +190,7 @@ fn keys_expired_since_backup_are_counted_and_can_be_restored() {
     for (ttl, expected_secs) in [("1000s", 500..=1000), ("ever", -1..=-1)] {
         let exported = deployment.export(&format!("user: --expired {ttl}"), restore_index);
         assert!(!exported.stderr.contains("left out"), "{exported:?}");
-        deployment.cluster.ctl("import keys.jsonl");
+        deployment.cluster.ctl("import keys.jsonl --overwrite");
         assert_eq!(redis_query(&mut redis, "LLEN user:jobs"), Ok(2500));
         assert!(expected_secs.contains(&deployment.ttl_secs("user:jobs")));
         assert!((4000..=5001).contains(&deployment.ttl_secs("user:token")));

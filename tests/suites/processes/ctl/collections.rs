@@ -41,6 +41,11 @@ pub(crate) fn import(cluster: &Cluster, lines: &str) -> ProcessOutput {
     cluster.try_ctl("import lines")
 }
 
+pub(crate) fn overwrite(cluster: &Cluster, lines: &str) -> ProcessOutput {
+    fs::write(cluster.directory().join("lines"), lines).expect("failed to write the file");
+    cluster.try_ctl("import lines --overwrite")
+}
+
 /// Removes the version and the index from each exported line.
 fn strip_versions(lines: &str) -> String {
     let strip =
@@ -53,7 +58,7 @@ pub(crate) fn export(cluster: &Cluster) -> String {
 }
 
 /// Returns the export lines of a list of `thousands * 1000` numbers, each padded to `width` digits.
-fn list_export(key: &str, thousands: usize, width: usize) -> String {
+pub(crate) fn list_export(key: &str, thousands: usize, width: usize) -> String {
     let format_line = |line| {
         let (length, offset, more) = (thousands * 1000, line * 1000, line + 1 < thousands);
         let elements: Vec<_> =
@@ -72,7 +77,7 @@ fn all_types_round_trip_through_repeated_imports() {
     let cluster = start_single_node();
     cluster.ctl("put list replaced");
     let lines = list_export("a", 30, 0) + ALL_TYPES_EXPORT;
-    for _ in 0..2 {
+    for import in [overwrite, overwrite, import] {
         import(&cluster, &lines).expect_code(0);
         assert_eq!(export(&cluster), lines);
     }
@@ -175,7 +180,7 @@ fn export_resumes_collection_after_failure_unless_it_changed() {
         output.read_line(&mut lines).expect("failed to read the export");
         cluster.node(1).kill();
         cluster.start_node(1);
-        replacement.iter().for_each(|lines| drop(import(&cluster, lines).expect_code(0)));
+        replacement.iter().for_each(|lines| drop(overwrite(&cluster, lines).expect_code(0)));
         output.read_to_string(&mut lines).expect("failed to read the export");
         assert!(export.wait().expect("failed to wait for the process").success());
         let lines = strip_versions(&lines);

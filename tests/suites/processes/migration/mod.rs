@@ -4,12 +4,15 @@
 //! The exit codes are 1 (the data differs), 2 (invalid input), 3 (can't connect) and 6 (rejected,
 //! nothing changed).
 
+mod existing_keys;
 mod from_redis;
 mod import;
 
 use std::fs;
 use std::process::Command;
+use std::time::Duration;
 
+use raft_commands::etcd::lease_session_name;
 use raft_test_cluster::harness::{
     Cluster, Process, ProcessOutput, assert_contains, number_after, run, wait_until,
 };
@@ -135,7 +138,9 @@ fn import_from_etcd_server_or_file_keeps_leases() {
     let output = cluster.try_ctl("import keys.json");
     assert!(output.code == 6 && output.stderr.contains("unsupported: \"lock\""), "{output:?}");
     assert_eq!(cluster.ctl("get app/1"), "other\n");
-    cluster.ctl("import keys.json --lease-ttl 1h");
+    cluster.ctl("import keys.json --lease-ttl 1h --overwrite");
+    // The chosen TTL ends later with each run, which is no conflict.
+    cluster.ctl("import keys.json --lease-ttl 2h");
     assert_eq!(cluster.ctl("get app/1"), "value-1\n");
     assert!((2000..=3660).contains(&remaining_ttl_secs(&cluster, "lock")));
 }
@@ -173,6 +178,43 @@ fn import_follows_etcd_across_restart_until_cutover() {
         ["app/last", "app/new", "other"]
     );
     assert!((600..=901).contains(&remaining_ttl_secs(&cluster, "app/new")));
+}
+
+#[test]
+#[ignore = "needs etcd and etcdctl"]
+fn import_from_etcd_sets_only_the_ttls_of_its_own_leases() {
+    let cluster = collections::start_single_node();
+    let etcd = EtcdServer::new(&cluster, false);
+    let lease = etcd.put_leased("service", 9000);
+    let import = format!("import --from etcd://{}", etcd.address);
+    let mut killed = cluster.start_ctl(&format!("{import} --follow"));
+    killed.wait_for_output("following");
+    killed.kill();
+    assert!(remaining_ttl_secs(&cluster, "service") > 80_000);
+    cluster.ctl(&import);
+    assert!((7000..=9001).contains(&remaining_ttl_secs(&cluster, "service")));
+
+    // Now the lease belongs to the cluster's clients.
+    let session = lease_session_name(i64::from_str_radix(&lease, 16).unwrap());
+    cluster.retrying_client().ensure_session(&session, Some(Duration::from_secs(86_400))).unwrap();
+    cluster.ctl(&import);
+    assert!(remaining_ttl_secs(&cluster, "service") > 80_000);
+}
+
+#[test]
+#[ignore = "needs etcd and etcdctl"]
+fn follow_of_etcd_updates_its_own_keys_and_stops_at_a_clients() {
+    let cluster = collections::start_single_node();
+    let etcd = EtcdServer::new(&cluster, false);
+    etcd.ctl("put own 1");
+    etcd.ctl("put balance 1");
+    let mut import = cluster.start_ctl(&format!("import --from etcd://{} --follow", etcd.address));
+    import.wait_for_output("following");
+    cluster.ctl("put balance 99");
+    etcd.ctl("put own 2");
+    etcd.ctl("put balance 10");
+    import.expect_exit(1, &["1 key differs", "\"balance\""]);
+    assert_eq!(cluster.ctl("scan"), "\"balance\" = \"99\"\n\"own\" = \"2\"\n");
 }
 
 #[test]
@@ -226,7 +268,7 @@ fn import_writes_nothing_until_unsupported_items_are_accepted() {
     let summary = cluster.ctl("import consul.json --skip-unsupported --json");
     assert_contains(&summary, &["\"unsupported\":3,", "\"imported\":2,", "\"compared\":2,"]);
     write_file(&cluster, "failed.json", "");
-    assert_eq!(cluster.try_ctl("import failed.json --replace").code, 2);
+    assert_eq!(cluster.try_ctl("import failed.json --replace --all").code, 2);
     assert_eq!(cluster.ctl("scan"), "\"a\" = \"a\"\n\"flagged\" = \"b\"\n");
 }
 
@@ -250,8 +292,8 @@ fn truncated_input_is_neither_partly_imported_nor_reported_equal() {
         ("cut --compare", 6),
         ("cut --compare --skip-unsupported", 0),
         ("garbage --compare", 6),
-        ("garbage --replace --skip-unsupported", 6),
-        ("blank --replace", 2),
+        ("garbage --replace --all --skip-unsupported", 6),
+        ("blank --replace --all", 2),
         ("--from -", 2),
         ("cut --skip-unsupported --lease-ttl 1h", 2),
         ("consul --lease-ttl 1h", 2),
@@ -265,7 +307,7 @@ fn import_continues_when_stdout_is_closed() {
     let cluster = collections::start_single_node();
     write_file(&cluster, "keys", r#"{"key":"a","value":"1"}"#);
     let (_, closed_pipe) = std::io::pipe().unwrap();
-    let output = run(cluster.ctl_command("import keys --replace").stdout(closed_pipe));
+    let output = run(cluster.ctl_command("import keys --replace --all").stdout(closed_pipe));
     assert!(output.code == 0 && output.stderr.contains("no difference"), "{output:?}");
     assert_eq!(cluster.ctl("get a"), "1\n");
 }
@@ -290,7 +332,7 @@ fn ttls_survive_export_and_import() {
     assert_eq!(collections::export(&target), collections::export(&cluster));
     assert!((6000..=7260).contains(&remaining_ttl_secs(&target, "list")));
     assert!((13_000..=14_460).contains(&remaining_ttl_secs(&target, "string")));
-    collections::import(&cluster, r#"{"key":"set","type":"set","elements":["ben"]}"#)
+    collections::overwrite(&cluster, r#"{"key":"set","type":"set","elements":["ben"]}"#)
         .expect_code(0);
     assert_contains(
         &cluster.try_ctl("import exported --compare").stderr,
@@ -303,7 +345,7 @@ fn dry_run_checks_permission_for_each_key() {
     let cluster = collections::start_single_node();
     for line in [
         "role set root --admin",
-        "role set bot --read bot/ --write bot/",
+        "role set bot --read bot/ --write bot/ --write inbox/",
         "user add root --role root",
         "user add bot --role bot",
     ] {
@@ -323,4 +365,12 @@ fn dry_run_checks_permission_for_each_key() {
         assert_eq!(cluster.ctl("scan --token-file root"), "");
         cluster.ctl(&format!("import --token-file bot {options} own"));
     }
+    // The temporary key of a large collection needs no further permission.
+    write_file(&cluster, "list", &collections::list_export("bot/list", 2, 0));
+    cluster.ctl("import --token-file bot list");
+
+    write_file(&cluster, "unreadable", r#"{"key":"inbox/1","value":""}"#);
+    let output = cluster.try_ctl("import --token-file bot unreadable");
+    assert!(output.code == 2 && output.stderr.contains("--overwrite"), "{output:?}");
+    cluster.ctl("import --token-file bot unreadable --overwrite");
 }

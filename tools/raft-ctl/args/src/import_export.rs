@@ -26,16 +26,22 @@ pub struct ImportArgs {
     /// Keep replicating the server's changes until Ctrl-C
     #[arg(long)]
     pub follow: bool,
-    /// First delete the cluster's keys in the key ranges that the source covers
+    /// Also replace existing keys that differ from the source
+    #[arg(long)]
+    pub overwrite: bool,
+    /// First delete the cluster's keys in a range: --prefix, --all, or the URL's database
     #[arg(long)]
     pub replace: bool,
+    /// Make --replace delete all keys of the cluster
+    #[arg(long, requires = "replace", conflicts_with = "prefix")]
+    pub all: bool,
     /// Continue even if parts of the source can't be imported
     #[arg(long)]
     pub skip_unsupported: bool,
     /// Only compare the source with the cluster
-    #[arg(long, conflicts_with_all = ["follow", "replace"])]
+    #[arg(long, conflicts_with_all = ["follow", "overwrite", "replace"])]
     pub compare: bool,
-    /// Import only the etcd or Consul keys with this prefix
+    /// Import only the keys with this prefix; not for Redis
     #[arg(long, value_name = "PREFIX")]
     pub prefix: Option<OsString>,
     /// TTL for leased keys in an etcdctl export; "ever" for no expiry
@@ -77,7 +83,9 @@ impl ImportArgs {
     /// Whether JSON lines are written as they arrive, without prior validation or a final
     /// comparison.
     pub fn is_streaming(&self) -> bool {
-        self.from.is_none() && !(self.replace || self.skip_unsupported || self.compare)
+        self.from.is_none()
+            && self.prefix.is_none()
+            && !(self.replace || self.skip_unsupported || self.compare)
     }
 }
 

@@ -6,9 +6,12 @@ use raft_commands::redis::elements::Element;
 use raft_commands::redis::hyperloglog_registers;
 use raft_state::kv::MapKind;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+use super::source::RecordValue;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum ValueFingerprint {
     /// The key doesn't exist.
+    #[default]
     Absent,
     /// The hash of a string.
     String(u64),
@@ -25,6 +28,15 @@ impl ValueFingerprint {
         match hyperloglog_registers(string) {
             Some(registers) => ValueFingerprint::HyperLogLog(hash(registers)),
             None => ValueFingerprint::String(hash(string)),
+        }
+    }
+
+    /// Returns the fingerprint of a key after its next record. `self` is that of its earlier ones.
+    pub(super) fn with_value(self, value: &RecordValue) -> ValueFingerprint {
+        match value {
+            RecordValue::Absent => ValueFingerprint::Absent,
+            RecordValue::String(value) => ValueFingerprint::from_string(value),
+            RecordValue::Part(part) => self.with_part(part.kind, part.offset, &part.elements),
         }
     }
 

@@ -5,9 +5,12 @@
 
 use std::collections::HashSet;
 
+use raft_ctl_args::ImportArgs;
+use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::context::Context;
-use raft_ctl_core::diagnose;
 use raft_ctl_core::error::CliError;
+use raft_ctl_core::{diagnose, output};
+use raft_state::kv::KeyRange;
 
 use super::lease_resolver::LeaseResolver;
 use super::lines::LineReader;
@@ -16,6 +19,8 @@ use super::source::{ImportSource, ItemSink, SourceItem};
 
 pub(super) struct JsonLinesSource {
     file: RereadableFile,
+    /// Only the keys with this prefix are imported.
+    prefix: Vec<u8>,
     /// The first line numbers of the collections whose last line was missing in the first pass.
     /// Later passes skip these collections, so that none is partially written.
     incomplete_collections: HashSet<u64>,
@@ -24,10 +29,15 @@ pub(super) struct JsonLinesSource {
 }
 
 impl JsonLinesSource {
-    pub(super) fn new(file: RereadableFile, context: &Context) -> JsonLinesSource {
+    pub(super) fn new(
+        file: RereadableFile,
+        args: &ImportArgs,
+        context: &Context,
+    ) -> JsonLinesSource {
         let lease_resolver = LeaseResolver::new(context.client_setup());
         JsonLinesSource {
             file,
+            prefix: args.prefix_bytes(),
             incomplete_collections: HashSet::new(),
             lease_resolver,
             context: context.clone(),
@@ -45,6 +55,7 @@ impl ImportSource for JsonLinesSource {
         let mut lines = LineReader::new(reader);
         // The first line of the collection that the next line must continue.
         let mut open_collection = None;
+        let (mut has_selected_key, mut other_key_count) = (false, 0);
         while let Some(parsed) = lines.next_line().map_err(|error| self.file.read_error(&error))? {
             if let Some(first_line) = open_collection.take() {
                 let is_continued =
@@ -54,7 +65,11 @@ impl ImportSource for JsonLinesSource {
                 }
             }
             match parsed {
+                Ok(line) if !line.record.key.starts_with(&self.prefix) => {
+                    other_key_count += u64::from(line.record.is_first_of_key());
+                }
                 Ok(line) => {
+                    has_selected_key = true;
                     if !line.record.is_last_of_key() {
                         open_collection = Some(line.key_start_line);
                     }
@@ -76,6 +91,20 @@ impl ImportSource for JsonLinesSource {
             }
             sink(SourceItem::Progress { position: lines.bytes_read(), total: file_bytes })?;
         }
+        if other_key_count > 0 {
+            let prefix = output::quote_short(&self.prefix);
+            // `--replace` would delete a range that the file has nothing to do with.
+            if !has_selected_key {
+                let message = format!("no key of {} has the prefix {prefix}", self.file.name);
+                return Err(CliError::new(ErrorCode::BadInput, message).hint("nothing was written"));
+            }
+            let keys = output::pluralize(other_key_count, "key", "keys");
+            sink(SourceItem::Warning(format!("left out {keys} without the prefix {prefix}")))?;
+        }
         self.lease_resolver.warning().map(SourceItem::Warning).map_or(Ok(()), sink)
+    }
+
+    fn ranges(&self) -> Vec<KeyRange> {
+        vec![KeyRange::prefix(&self.prefix)]
     }
 }

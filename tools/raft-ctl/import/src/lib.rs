@@ -4,7 +4,8 @@
 //! - `migration.rs` reads any other `ImportSource` three times: to validate it
 //!   (`check.rs`), to write it (`writer.rs`), and to compare it with the cluster (`compare.rs`).
 //!
-//! Both modes write through a pool of connections (`pool.rs`, `worker.rs`).
+//! Both modes write through a pool of connections (`pool.rs`, `worker.rs`). `guard.rs` decides which
+//! keys they may change.
 
 #![allow(missing_docs, reason = "this is not a stable API")]
 
@@ -12,16 +13,22 @@ mod check;
 mod collection;
 pub mod commands;
 mod compare;
+mod conflicts;
+mod differences;
 mod etcd;
 mod exports;
 mod fingerprint;
 mod follow_console;
 mod format_hints;
+mod guard;
 mod json_lines_source;
+mod key_comparison;
 mod lease_resolver;
+mod line_write;
 mod lines;
 mod lookup;
 mod migration;
+mod near_miss;
 mod open;
 mod pool;
 mod probe;

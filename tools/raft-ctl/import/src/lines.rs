@@ -11,6 +11,7 @@ use serde::de::{Deserialize, Deserializer, Error as _, IgnoredAny};
 
 use super::collection::{self, CollectionTracker};
 use super::format_hints;
+use super::near_miss;
 use super::source::{ImportRecord, RecordExpiry, RecordValue};
 
 /// The maximum line length: a maximum-size key and value, with every byte escaped as in `\u00ff`.
@@ -255,6 +256,9 @@ fn parse_line(text: &[u8], number: u64) -> Result<ImportLine, LineError> {
         Err(error) => return Err(json_error(error)),
     };
     input::validate_key(&record.key).map_err(line_error)?;
+    if let Some(reason) = near_miss::check_unit(record.expiry).or_else(|| near_miss::find(text)) {
+        return Err(line_error(reason));
+    }
     Ok(ImportLine { number, key_start_line: number, record, lease_id })
 }
 
@@ -350,6 +354,7 @@ mod tests {
             ("[\"a\",\"1\"]", "a JSON array"),
             ("{\"key\":\"a\",\"value\":[\"true\"]}", "\"value\" must be a string or"),
             (r#"{"key":"a","value":"","etcd_lease":"x"}"#, "hexadecimal digits"),
+            (r#"{"key":"a","value":"","expires_at_ms":1800000000}"#, "in seconds"),
             ("nonsense", "expected an object"),
             ("{", "spans several lines"),
             ("{\"key\":\"a\",\"value\":\"1\"} {}", "trailing"),

@@ -1,13 +1,13 @@
 //! Migrates a source (a server, or a file that can be reread) into the cluster. The steps are:
 //!
 //! 1. *Check*: read the source, and find what can't be imported. Nothing is written yet.
-//! 2. With `--replace`, delete the cluster's keys in the source's ranges.
-//! 3. *Write*: read the source again, and write its keys.
+//! 2. With `--replace`, delete the cluster's keys in the range that the operator has named.
+//! 3. *Write*: read the source again, and write its keys. A conflict ends the import after this step.
 //! 4. *Compare*: read it a third time, and look up each key in the cluster.
 //! 5. With `--follow`, apply the server's changes until the operator presses Ctrl-C.
 //! 6. *Cut over*: prompt the operator to point the clients at the cluster, and compare again.
 //!
-//! `--dry-run` ends after step 1, and `--compare` has only steps 1 and 4.
+//! `--dry-run` only looks for conflicts after step 1, and `--compare` has only steps 1 and 4.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,7 +28,9 @@ use serde_json::json;
 
 use super::check::{CheckReport, ReportDetail};
 use super::compare::SourceComparator;
+use super::conflicts::{ConflictFinder, describe_equal_keys};
 use super::follow_console::{FollowConsole, print_status};
+use super::guard::WriteGuard;
 use super::probe::{Permission, RecordValidator, first_key_scan, range_delete_action};
 use super::source::ImportSource;
 use super::writer::RecordWriter;
@@ -53,6 +55,8 @@ struct SummaryJson {
     /// Keys that exist only in the cluster, or `None` if the user isn't permitted to count them.
     other_keys: Option<u64>,
     seconds: Option<Seconds>,
+    /// Keys that the cluster had already. `imported` includes them.
+    equal: u64,
 }
 
 /// One run of the command.
@@ -60,6 +64,7 @@ struct Migration<'a> {
     source: &'a mut dyn ImportSource,
     args: &'a ImportArgs,
     context: &'a Context,
+    guard: Arc<WriteGuard>,
     out: &'a mut Output,
     started_at: Instant,
     summary: SummaryJson,
@@ -74,7 +79,8 @@ pub fn run(
     let started_at = Instant::now();
     let dry_run = context.global.dry_run;
     let summary = SummaryJson { v: JSON_VERSION, outcome: "ok", dry_run, ..SummaryJson::default() };
-    let mut migration = Migration { source, args, context, out, started_at, summary };
+    let guard = Arc::new(WriteGuard::new(args.overwrite, source.postpones_ttls()));
+    let mut migration = Migration { source, args, context, guard, out, started_at, summary };
     if args.replace || args.follow {
         migration.check_existing_keys()?;
     }
@@ -83,6 +89,7 @@ pub fn run(
         migration.compare_keys(&check_report, None)?;
     } else if dry_run {
         migration.print_step("would import", &migration.describe_totals(&check_report));
+        migration.find_conflicts(&check_report)?;
     } else {
         migration.import(&check_report)?;
     }
@@ -153,6 +160,19 @@ impl Migration<'_> {
         Err(CliError::new(ErrorCode::NotImportable, message).hint(hint))
     }
 
+    /// Fails if the import would find existing keys that differ from the source.
+    fn find_conflicts(&mut self, check_report: &CheckReport) -> Result<(), CliError> {
+        if self.args.replace || self.args.overwrite {
+            return Ok(());
+        }
+        let to_cli_error = |error| diagnose::to_cli_error(&error, self.context);
+        let mut finder = ConflictFinder::new(self.context.client_setup(), &self.guard);
+        check_report.for_each_record(self.source, "comparing", |record| {
+            finder.add(record).map_err(to_cli_error)
+        })?;
+        finder.finish().map_err(to_cli_error)?.ensure_no_conflicts(true)
+    }
+
     /// Steps 2 to 6.
     fn import(&mut self, check_report: &CheckReport) -> Result<(), CliError> {
         if self.args.replace {
@@ -163,7 +183,7 @@ impl Migration<'_> {
         let is_switched = Arc::new(AtomicBool::new(false));
         let copy_result = self.copy_and_follow(check_report, &is_switched);
         // This must also run after a failure, since it restores the real TTLs of keys and leases.
-        let finish_result = self.source.finish(self.context);
+        let finish_result = self.source.finish(self.context, &self.guard);
         copy_result.and(finish_result)?;
         if self.args.follow {
             self.cut_over(check_report, &is_switched)?;
@@ -182,7 +202,7 @@ impl Migration<'_> {
         self.compare_keys(check_report, None)?;
         if self.args.follow {
             let mut console = FollowConsole::new(self.out, Arc::clone(is_switched))?;
-            self.source.follow(self.context, &mut console)?;
+            self.source.follow(self.context, &self.guard, &mut console)?;
             self.summary.changes = console.change_count;
         }
         Ok(())
@@ -222,19 +242,22 @@ impl Migration<'_> {
 
     /// The second pass.
     fn write_keys(&mut self, check_report: &CheckReport) -> Result<(), CliError> {
-        let mut writer = RecordWriter::start(self.context, self.args.clients)?;
+        let mut writer = RecordWriter::start(self.context, self.args.clients, &self.guard)?;
         let write_result =
             check_report.for_each_record(self.source, "writing", |record| writer.write(record));
         let finish_result = writer.finish();
         write_result.and(finish_result)?;
+        writer.stats().conflicts().ensure_no_conflicts(false)?;
         self.summary.imported = check_report.key_count;
+        self.summary.equal = writer.stats().keys_equal();
 
         // Avoid dividing by zero.
         let elapsed = self.started_at.elapsed().max(Duration::from_millis(1));
         let rate =
             output::format_count((check_report.key_count as f64 / elapsed.as_secs_f64()) as u64);
         let totals = self.describe_totals(check_report);
-        let text = format!("{totals}, in {} ({rate}/s)", output::format_duration(elapsed));
+        let equal = describe_equal_keys(self.summary.equal);
+        let text = format!("{totals}, in {} ({rate}/s){equal}", output::format_duration(elapsed));
         self.print_step("imported", &text);
         Ok(())
     }
@@ -247,11 +270,12 @@ impl Migration<'_> {
     ) -> Result<(), CliError> {
         let comparator = SourceComparator {
             context: self.context,
+            guard: &self.guard,
             connection_count: self.args.clients,
             cutover_index,
         };
         let report = comparator.run(self.source, check_report)?;
-        report.ensure_no_differences(&self.source.name())?;
+        report.differences.ensure_equal(&self.source.name())?;
         // This may fail: a user can be allowed to read the source's keys, but not their whole range.
         let cluster_key_count =
             lookup::count_keys(&mut self.context.client(), &self.source.ranges()).ok();

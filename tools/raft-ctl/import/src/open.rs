@@ -22,7 +22,7 @@ use super::source::ImportSource;
 /// The number of bytes needed to detect a Redis or Valkey dump.
 const MAGIC_LEN: u64 = 7;
 
-const PREFIX_USAGE_MESSAGE: &str = "--prefix is for etcd and Consul";
+const PREFIX_USAGE_MESSAGE: &str = "--prefix doesn't apply to the keys of Redis";
 
 const SCHEME_HINT: &str = "a server needs a scheme: redis://HOST:PORT or etcd://HOST:PORT";
 
@@ -46,10 +46,25 @@ enum InputFormat {
 }
 
 pub fn open(args: &ImportArgs, context: &Context) -> Result<ImportInput, CliError> {
-    match RemoteServer::from_args(args)? {
+    let remote = RemoteServer::from_args(args)?;
+    check_replaced_range(args, remote.as_ref())?;
+    match remote {
         Some(remote) => connect(remote, args, context).map(ImportInput::Source),
         None => open_file(args, context),
     }
+}
+
+/// Fails if `--replace` lacks its range. A file doesn't say which range was exported, and the cluster
+/// may have keys of other applications than a server.
+fn check_replaced_range(args: &ImportArgs, remote: Option<&RemoteServer>) -> Result<(), CliError> {
+    let has_database = remote.is_some_and(|remote| !remote.path.is_empty());
+    if !args.replace || args.all || has_database || !args.prefix_bytes().is_empty() {
+        return Ok(());
+    }
+    Err(CliError::usage("--replace needs the range of keys to delete; nothing was changed").hint(
+        "add --prefix PREFIX, a database as in redis://HOST:PORT/0, or --all for all keys of the \
+         cluster",
+    ))
 }
 
 fn connect(
@@ -116,7 +131,7 @@ fn open_file(args: &ImportArgs, context: &Context) -> Result<ImportInput, CliErr
     file.rewind().map_err(read_error)?;
     Ok(ImportInput::Source(match format {
         InputFormat::JsonLines => {
-            Box::new(JsonLinesSource::new(RereadableFile { file, name }, context))
+            Box::new(JsonLinesSource::new(RereadableFile { file, name }, args, context))
         }
         InputFormat::Export => Box::new(ExportSource::new(RereadableFile { file, name }, args)),
         InputFormat::RedisDump => redis::open_file(file, path, name)?,
@@ -136,7 +151,9 @@ fn strip_credentials(name: &str) -> &str {
 fn check_options(args: &ImportArgs, format: InputFormat) -> Result<(), CliError> {
     match format {
         InputFormat::Export => Ok(()),
-        _ if args.prefix.is_some() => Err(CliError::usage(PREFIX_USAGE_MESSAGE)),
+        InputFormat::RedisDump if args.prefix.is_some() => {
+            Err(CliError::usage(PREFIX_USAGE_MESSAGE))
+        }
         _ if args.lease_ttl.is_some() => Err(CliError::usage(LEASE_TTL_USAGE_MESSAGE)),
         _ => Ok(()),
     }

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use raft_client::{ClientError, ClientSetup};
 
+use super::guard::WriteGuard;
 use super::lines::ImportLine;
 use super::session;
 use super::source::{ImportRecord, RecordValue};
@@ -33,7 +34,7 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 #[derive(Default)]
 pub(super) struct WorkerPool {
-    /// The counts of written lines, and the rejected lines. Shared by all workers.
+    /// The counts of lines, the rejected lines and the conflicts. Shared by all workers.
     pub(super) stats: Arc<ImportStats>,
     /// A queue for each worker.
     queues: Vec<WorkerQueue>,
@@ -56,6 +57,7 @@ impl WorkerPool {
     pub(super) fn start(
         setup: &ClientSetup,
         connection_count: u16,
+        guard: &Arc<WriteGuard>,
     ) -> Result<WorkerPool, ClientError> {
         let mut pool = WorkerPool::default();
         let session_prefix = session::random_name();
@@ -66,6 +68,7 @@ impl WorkerPool {
                 setup.clone(),
                 &session_name,
                 receiver,
+                Arc::clone(guard),
                 Arc::clone(&pool.stats),
             )?;
             pool.queues.push(WorkerQueue { sender, batch: Vec::with_capacity(LINES_PER_BATCH) });

@@ -17,6 +17,9 @@ use super::source::{ImportRecord, RecordValue};
 /// The lowest `MaxValueSize` that a cluster can have.
 const SAFE_VALUE_BYTES: usize = 1 << 10;
 
+pub(super) const READ_PERMISSION_HINT: &str =
+    "without --overwrite, an import must also be allowed to read its keys";
+
 /// The access that an import needs to a key. `ReadWrite` implies `Write`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Permission {

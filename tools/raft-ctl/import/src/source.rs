@@ -1,5 +1,6 @@
 //! The interface between an import and the store or file that it reads.
 
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use raft_commands::redis::Database;
@@ -7,6 +8,8 @@ use raft_commands::redis::elements::Element;
 use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
 use raft_state::kv::{KeyRange, MAX_TIME_TO_LIVE, MapKind};
+
+use super::guard::WriteGuard;
 
 /// A snapshot of another store. An import reads the snapshot three times: to validate it, to write
 /// it to the cluster, and to compare it with the cluster. The import calls the methods in this
@@ -31,6 +34,11 @@ pub trait ImportSource {
         vec![KeyRange::prefix(b"")]
     }
 
+    /// Whether `--follow` postpones the TTLs of this kind of source.
+    fn postpones_ttls(&self) -> bool {
+        false
+    }
+
     /// Runs after the check, before the first key is written.
     fn prepare(&mut self, _: &Context) -> Result<(), CliError> {
         Ok(())
@@ -38,12 +46,17 @@ pub trait ImportSource {
 
     /// Applies the changes since the snapshot to the cluster. Once the observer is stopped, it
     /// applies the changes made up to that point, and returns.
-    fn follow(&mut self, _: &Context, _: &mut dyn FollowObserver) -> Result<(), CliError> {
+    fn follow(
+        &mut self,
+        _: &Context,
+        _: &Arc<WriteGuard>,
+        _: &mut dyn FollowObserver,
+    ) -> Result<(), CliError> {
         Err(CliError::usage("only a server can be followed"))
     }
 
     /// Makes the cluster ready for clients. It always runs if `prepare` ran, even after a failure.
-    fn finish(&mut self, _: &Context) -> Result<(), CliError> {
+    fn finish(&mut self, _: &Context, _: &WriteGuard) -> Result<(), CliError> {
         Ok(())
     }
 
@@ -109,6 +122,8 @@ pub(crate) enum RecordExpiry {
     Permanent,
     /// The key expires at this Unix time in milliseconds.
     At(i64),
+    /// Like `At`, for a TTL that the operator has chosen. An earlier run gave an earlier time.
+    Chosen(i64),
     /// The key expires with this etcd lease, which the source has created in the cluster.
     Lease(i64),
 }
@@ -171,12 +186,14 @@ impl RecordExpiry {
 
     /// Returns the expiry that is `ttl` from now.
     pub(crate) fn after(ttl: Duration) -> RecordExpiry {
-        RecordExpiry::At(now_ms().saturating_add(saturating_millis(ttl)))
+        RecordExpiry::Chosen(now_ms().saturating_add(saturating_millis(ttl)))
     }
 
     /// Returns the remaining TTL, if any, clamped to the maximum that the cluster allows.
     pub(crate) fn ttl(self) -> Option<Duration> {
-        let RecordExpiry::At(expires_at_ms) = self else { return None };
+        let (RecordExpiry::At(expires_at_ms) | RecordExpiry::Chosen(expires_at_ms)) = self else {
+            return None;
+        };
         let remaining_ms = expires_at_ms.saturating_sub(now_ms()).max(0);
         Some(Duration::from_millis(remaining_ms.cast_unsigned()).min(MAX_TIME_TO_LIVE))
     }

@@ -9,10 +9,13 @@ use raft_ctl_core::context::Context;
 use raft_ctl_core::diagnose;
 use raft_ctl_core::error::CliError;
 
+use super::conflicts::ConflictFinder;
+use super::differences::Differences;
+use super::guard::WriteGuard;
 use super::lease_resolver::LeaseResolver;
 use super::lines::{ImportLine, LineError, LineReader};
 use super::pool::WorkerPool;
-use super::probe::{Permission, RecordValidator};
+use super::probe::{Permission, READ_PERMISSION_HINT, RecordValidator};
 use super::source::RecordValue;
 
 /// The import aborts after this many invalid lines.
@@ -23,10 +26,14 @@ const MAX_LINE_ERRORS: usize = 1000;
 pub struct ImportReport {
     /// Non-empty lines read.
     pub(crate) lines_read: u64,
-    /// Lines that the cluster has acknowledged.
-    pub(crate) lines_written: u64,
-    /// Lines whose expiry has passed, which delete their key. `lines_written` includes them.
+    /// Lines that were written, or skipped because their key exists.
+    pub(crate) lines_done: u64,
+    /// Lines whose expiry has passed. `lines_done` includes them.
     pub(crate) lines_expired: u64,
+    /// Keys that the cluster had already, just as in the input.
+    pub(crate) keys_equal: u64,
+    /// Existing keys that differ from the input.
+    pub(crate) conflicts: Differences,
     /// The total size of the imported values.
     pub(crate) value_bytes: u64,
     /// Lines that can't be imported, in input order.
@@ -75,27 +82,35 @@ impl ImportReport {
 }
 
 /// The dry run: validates all lines without writing. With a `context`, it also checks whether the
-/// cluster would accept them. `on_progress` receives the number of bytes read.
+/// cluster would accept them, and finds the conflicts. `on_progress` receives
+/// the number of bytes read.
 pub fn check_lines<R: BufRead>(
     input: R,
     context: Option<&Context>,
+    overwrites: bool,
     mut on_progress: impl FnMut(u64),
 ) -> Result<ImportReport, CliError> {
     let mut lines = LineReader::new(input);
     let mut validator = context.map(RecordValidator::new);
     let mut lease_resolver = context.map(|context| LeaseResolver::new(context.client_setup()));
+    let guard = WriteGuard::new(overwrites, false);
+    let mut finder = context.map(|context| ConflictFinder::new(context.client_setup(), &guard));
     let mut report = ImportReport { is_splittable: true, ..ImportReport::default() };
     let read_error = loop {
         let mut parsed = match lines.next_line() {
             Ok(Some(parsed)) => parsed,
             Ok(None) => {
                 report.warning = lease_resolver.as_ref().and_then(LeaseResolver::warning);
+                if let (Some(finder), Some(context), Some(_)) = (finder, context, validator) {
+                    report.conflicts =
+                        finder.finish().map_err(|error| diagnose::to_cli_error(&error, context))?;
+                }
                 return Ok(report);
             }
             Err(error) => break error,
         };
         if let Ok(line) = &parsed
-            && let Some(reason) = validate_line(&mut validator, line)?
+            && let Some(reason) = validate_line(&mut validator, line, overwrites)?
         {
             parsed = Err(LineError { number: line.number, reason });
         }
@@ -107,10 +122,15 @@ pub fn check_lines<R: BufRead>(
                 .map_err(|client_error| diagnose::to_cli_error(&client_error, context))?,
             (line, ..) => line,
         };
-        match line {
+        match &line {
             Some(line) if line.record.expiry.is_expired() => report.lines_expired += 1,
             Some(line) => report.value_bytes += line.record.value_bytes(),
             None => {}
+        }
+        if let (Some(line), Some(finder), Some(context), Some(_)) =
+            (line, &mut finder, context, &validator)
+        {
+            finder.add(line.record).map_err(|error| diagnose::to_cli_error(&error, context))?;
         }
         on_progress(lines.bytes_read());
     };
@@ -128,12 +148,13 @@ pub fn check_lines<R: BufRead>(
 fn validate_line(
     validator: &mut Option<RecordValidator<'_>>,
     line: &ImportLine,
+    overwrites: bool,
 ) -> Result<Option<String>, CliError> {
     let Some(active_validator) = validator else { return Ok(None) };
     let permission = match line.record.value {
-        // Collections are written with Redis commands, which also read the key.
-        RecordValue::Part(_) => Permission::ReadWrite,
-        RecordValue::String(_) | RecordValue::Absent => Permission::Write,
+        RecordValue::String(_) | RecordValue::Absent if overwrites => Permission::Write,
+        // A condition reads the key, and so do the Redis commands that write a collection.
+        _ => Permission::ReadWrite,
     };
     match active_validator.rejection_reason(&line.record, permission) {
         Err(error) if error.code() != ErrorCode::PermissionDenied => {
@@ -141,6 +162,7 @@ fn validate_line(
             *validator = None;
             Ok(None)
         }
+        Err(error) if !overwrites => Err(error.detail(READ_PERMISSION_HINT)),
         result => result,
     }
 }
@@ -150,9 +172,11 @@ pub fn import_lines<R: BufRead>(
     input: R,
     setup: &ClientSetup,
     connection_count: u16,
+    overwrites: bool,
     mut on_progress: impl FnMut(u64, u64),
 ) -> Result<ImportReport, ClientError> {
-    let mut pool = WorkerPool::start(setup, connection_count)?;
+    let guard = Arc::new(WriteGuard::new(overwrites, false));
+    let mut pool = WorkerPool::start(setup, connection_count, &guard)?;
     let stats = Arc::clone(&pool.stats);
     let mut lines = LineReader::new(input);
     let mut report = ImportReport::default();
@@ -182,14 +206,16 @@ pub fn import_lines<R: BufRead>(
         if report.errors.len() + stats.rejected_lines().len() >= MAX_LINE_ERRORS {
             break Some(StopReason::TooManyErrors);
         }
-        on_progress(lines.bytes_read(), stats.lines_written());
+        on_progress(lines.bytes_read(), stats.lines_done());
     };
-    let worker_errors = pool.finish(|| on_progress(lines.bytes_read(), stats.lines_written()));
+    let worker_errors = pool.finish(|| on_progress(lines.bytes_read(), stats.lines_done()));
 
     report.warning = lease_resolver.warning();
     report.is_splittable = lines.is_splittable();
-    report.lines_written = stats.lines_written();
+    report.lines_done = stats.lines_done();
     report.lines_expired = stats.lines_expired();
+    report.keys_equal = stats.keys_equal();
+    report.conflicts = std::mem::take(&mut stats.conflicts());
     report.value_bytes = stats.value_bytes();
     report.errors.extend(stats.rejected_lines().drain(..).map(|rejected| rejected.error));
     report.errors.sort_by_key(|line_error| line_error.number);
@@ -220,7 +246,8 @@ mod tests {
     #[test]
     fn dry_run_counts_all_errors_but_stores_only_up_to_limit() {
         let report =
-            check_lines("no value\n".repeat(3 * MAX_LINE_ERRORS).as_bytes(), None, |_| ()).unwrap();
+            check_lines("no value\n".repeat(3 * MAX_LINE_ERRORS).as_bytes(), None, false, |_| ())
+                .unwrap();
         assert_eq!(
             (report.errors.len(), report.omitted_error_count),
             (MAX_LINE_ERRORS, 2 * MAX_LINE_ERRORS as u64)

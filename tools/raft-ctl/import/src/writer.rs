@@ -1,5 +1,6 @@
 //! The second pass over a source: writes its records to the cluster.
 
+use std::sync::Arc;
 use std::thread;
 
 use raft_ctl_core::codes::ErrorCode;
@@ -7,9 +8,11 @@ use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::{diagnose, output};
 
+use super::guard::WriteGuard;
 use super::lines::ImportLine;
 use super::pool::{POLL_INTERVAL, WorkerPool};
 use super::source::ImportRecord;
+use super::worker::ImportStats;
 
 /// Writes records that have already been validated. Unlike a streaming import, it therefore stops
 /// at the first record that the cluster rejects.
@@ -27,8 +30,9 @@ impl<'a> RecordWriter<'a> {
     pub(super) fn start(
         context: &'a Context,
         connection_count: u16,
+        guard: &Arc<WriteGuard>,
     ) -> Result<RecordWriter<'a>, CliError> {
-        let pool = WorkerPool::start(&context.client_setup(), connection_count)
+        let pool = WorkerPool::start(&context.client_setup(), connection_count, guard)
             .map_err(|error| diagnose::to_cli_error(&error, context))?;
         Ok(RecordWriter { context, pool, record_count: 0, key_start_line: 0 })
     }
@@ -57,13 +61,17 @@ impl<'a> RecordWriter<'a> {
     /// Waits until all records so far are written.
     pub(super) fn flush(&mut self) -> Result<(), CliError> {
         self.pool.flush_batches();
-        while self.pool.stats.lines_written() < self.record_count {
+        while self.pool.stats.lines_done() < self.record_count {
             if self.pool.has_exited_worker() || self.has_rejection() {
                 return self.finish();
             }
             thread::sleep(POLL_INTERVAL);
         }
         Ok(())
+    }
+
+    pub(super) fn stats(&self) -> &ImportStats {
+        &self.pool.stats
     }
 
     fn has_rejection(&self) -> bool {

@@ -88,13 +88,14 @@ fn import_and_export_preserve_types_databases_and_ttls() {
     let mut redis =
         RedisServer::start(&cluster, "--enable-debug-command yes --maxmemory-policy allkeys-lfu");
     redis.populate();
-    // Simulate a leftover of an interrupted import.
-    cluster.ctl("put expired fragment");
+    cluster.ctl("put expired old");
     redis.execute("DEBUG SET-ACTIVE-EXPIRE 0; SET expired 1 PX 1; SAVE");
     wait_until("the key to expire", || redis.execute("EXISTS expired") == Value::Int(0));
     let expected = dump_keyspace(&mut redis.client);
-    cluster.ctl(&format!("import {}.rdb", redis.address));
+    cluster.ctl(&format!("import {}.rdb --overwrite", redis.address));
     assert_same_keyspace(&expected, &dump_keyspace(&mut gate.connect()));
+
+    assert_contains(&cluster.ctl(&format!("import {}.rdb", redis.address)), &["keys already"]);
 
     // This setting is stored under an internal key, which must not be exported to Redis.
     assert_eq!(redis_query(&mut gate.connect(), "CONFIG SET notify-keyspace-events Ex"), Ok(()));
@@ -154,9 +155,7 @@ fn import_scans_over_tls_with_login_if_replication_is_denied() {
     let all_databases = expected.clone();
     expected.retain(|(database, _), _| *database == 15);
     assert_same_keyspace(&expected, &dump_keyspace(&mut gate.connect()));
-    let output = import("ann:se%40cret", " --from-ca redis.pem");
-    assert_contains(&output.stderr, &["its keys were read one by one"]);
-    output.expect_code(0);
+    import("ann:se%40cret", " --from-ca redis.pem").expect_code(0);
     assert_same_keyspace(&all_databases, &dump_keyspace(&mut gate.connect()));
 }
 
@@ -237,6 +236,48 @@ fn follow_applies_each_write_once_despite_failovers_and_disconnects() {
 
 #[test]
 #[ignore = "needs redis-server"]
+fn follow_changes_neither_the_keys_nor_the_ttls_of_clients() {
+    let (cluster, gate) = cluster_with_gate(&ClusterSpec::SINGLE_NODE);
+    let mut redis = RedisServer::start(&cluster, "");
+    for command in ["INCR balance", "RENAME session balance", "FLUSHALL"] {
+        redis.execute("FLUSHALL; SET session 1 EX 3000; SET balance 10");
+        let mut import = redis.start_following(&cluster, &gate, " --replace --all");
+        cluster.ctl("put balance 99");
+        cluster.ctl("put licence 1 --ttl 200d");
+        redis.execute(command);
+        import.expect_exit(1, &["\"balance\", but so has a client"]);
+        assert_eq!(cluster.ctl("get balance"), "99\n");
+        assert!(redis_query::<i64>(&mut gate.connect(), "TTL licence").unwrap() > 199 * 86_400);
+        assert!(redis_query::<i64>(&mut gate.connect(), "TTL session").unwrap() < 3200);
+    }
+    let mut import = redis.start_following(&cluster, &gate, " --replace --all --overwrite");
+    cluster.ctl("put balance 99");
+    redis.execute("SET balance 10");
+    import.shut_down();
+    assert_eq!(cluster.ctl("get balance"), "10\n");
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn repeated_import_restores_the_ttls_that_a_killed_follow_has_postponed() {
+    let (cluster, gate) = cluster_with_gate(&ClusterSpec::SINGLE_NODE);
+    let mut redis = RedisServer::start(&cluster, "");
+    redis::cmd("RPUSH").arg("large").arg(Vec::from_iter(0..2500)).exec(&mut redis.client).unwrap();
+    redis.execute("SET string 1; SADD small a; SET renewed 1");
+    let keys = ["large", "small", "string", "renewed"];
+    keys.iter().for_each(|key| drop(redis.execute(&format!("EXPIRE {key} 3000"))));
+    redis.start_following(&cluster, &gate, "").kill();
+    cluster.ctl("ttl renewed 200d");
+
+    let output = cluster.try_ctl(&format!("import --from redis://{}", redis.address));
+    assert_contains(&output.stderr, &["1 key differs", "\"renewed\": its time to live"]);
+    let ttls =
+        keys.map(|key| redis_query::<i64>(&mut gate.connect(), &format!("TTL {key}")).unwrap());
+    assert!(ttls[..3].iter().all(|ttl| (1..3200).contains(ttl)) && ttls[3] > 3200, "{ttls:?}");
+}
+
+#[test]
+#[ignore = "needs redis-server"]
 fn hyperloglogs_are_followed_and_compared_regardless_of_cache_and_encoding() {
     let (cluster, gate) = cluster_with_gate(&ClusterSpec::SINGLE_NODE);
     let mut redis = RedisServer::start(&cluster, "--hll-sparse-max-bytes 100");
@@ -312,7 +353,7 @@ fn follow_fails_on_gap_or_unknown_command_and_can_be_restarted() {
     assert!(redis_query::<u64>(&mut gate.connect(), "TTL session").unwrap() < 3200);
 
     redis.execute("DEL queue places near");
-    let mut import = redis.start_following(&cluster, &gate, " --replace --yes");
+    let mut import = redis.start_following(&cluster, &gate, " --replace --all --yes");
     import.freeze();
     redis.execute("CLIENT KILL TYPE replica");
     (0..100).for_each(|_| drop(redis.execute(&format!("SET filler {}", "x".repeat(10_000)))));
@@ -320,7 +361,7 @@ fn follow_fails_on_gap_or_unknown_command_and_can_be_restarted() {
     assert_ne!(import.wait(), 0);
     assert_contains(&import.output(), &["repl-backlog-size", "--replace"]);
 
-    let mut import = redis.start_following(&cluster, &gate, " --replace --yes");
+    let mut import = redis.start_following(&cluster, &gate, " --replace --all --yes");
     redis.execute("RPUSH queue new");
     import.shut_down();
     assert_same_keyspace(&dump_keyspace(&mut redis.client), &dump_keyspace(&mut gate.connect()));

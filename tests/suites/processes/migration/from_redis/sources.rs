@@ -21,6 +21,9 @@ const HIDE_KEYSPACE_INFO: (&str, &str) = ("\r\ndefault\r\n", "\r\nclients\r\n");
 /// A request rewrite that makes every `SELECT` succeed without any effect.
 const IGNORE_SELECT: (&str, &str) = ("$6\r\nSELECT\r\n", "$5\r\nWATCH\r\n");
 
+/// A request rewrite that increments each key as it is read.
+const WRITE_DURING_SCAN: (&str, &str) = ("\r\nPTTL\r\n", "\r\nINCR\r\n");
+
 /// `(from, to)` pairs of text to replace in requests.
 type RequestRewrites = &'static [(&'static str, &'static str)];
 
@@ -112,4 +115,16 @@ fn only_one_database_is_imported_if_proxy_ignores_select() {
     let proxy_addr = start_proxy(&cluster, &redis, &[HIDE_KEYSPACE_INFO, IGNORE_SELECT]);
     cluster.ctl(&format!("import --from redis://{proxy_addr}"));
     assert_eq!(cluster.ctl("export").lines().count(), 1);
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn scan_fails_if_redis_has_a_write_meanwhile() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let mut redis = RedisServer::start(&cluster, "");
+    redis.execute("SET a 9000000; ACL SETUSER default -psync");
+    let proxy_addr = start_proxy(&cluster, &redis, &[WRITE_DURING_SCAN]);
+    let output = cluster.try_ctl(&format!("import --from redis://{proxy_addr}"));
+    assert_contains(&output.stderr, &["read one by one", "stop its writers"]);
+    assert_eq!((output.code, &*cluster.ctl("scan")), (6, ""));
 }

@@ -12,6 +12,7 @@ use raft_ctl_core::output::{self, JSON_VERSION, Output, SUCCESS_STYLE, Seconds, 
 use raft_ctl_core::progress::Progress;
 use serde::Serialize;
 
+use crate::conflicts::describe_equal_keys;
 use crate::{ImportInput, ImportInterruption, ImportReport, StopReason};
 
 /// How long the import may go without progress, unless `--timeout` is given.
@@ -32,6 +33,8 @@ struct ImportJson {
     value_bytes: u64,
     seconds: Seconds,
     lines_per_second: f64,
+    /// Keys that the cluster had already. `imported` includes their lines.
+    equal: u64,
 }
 
 pub fn run(args: &ImportArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
@@ -57,7 +60,9 @@ pub fn run(args: &ImportArgs, context: &Context, out: &mut Output) -> Result<Exi
     let result = if context.global.dry_run {
         let show_progress =
             |bytes_read| progress.set_position(if is_file { bytes_read } else { 0 });
-        crate::check_lines(reader, Some(context), show_progress)
+        let mut check_context = context.clone();
+        check_context.global.consistency = None;
+        crate::check_lines(reader, Some(&check_context), args.overwrite, show_progress)
     } else {
         let show_progress = |bytes_read, imported_count| {
             if is_file {
@@ -67,7 +72,8 @@ pub fn run(args: &ImportArgs, context: &Context, out: &mut Output) -> Result<Exi
                 progress.set_position(imported_count);
             }
         };
-        crate::import_lines(reader, &import_context.client_setup(), args.clients, show_progress)
+        let setup = import_context.client_setup();
+        crate::import_lines(reader, &setup, args.clients, args.overwrite, show_progress)
             .map_err(|error| diagnose::to_cli_error(&error, context))
     };
     progress.clear();
@@ -78,14 +84,17 @@ pub fn run(args: &ImportArgs, context: &Context, out: &mut Output) -> Result<Exi
     if report.lines_expired > 0 {
         let lines = output::pluralize(report.lines_expired, "line has", "lines have");
         let verb = if context.global.dry_run { "would be" } else { "were" };
-        log::warn!("{lines} expired: such keys {verb} deleted if present, not imported");
+        let outcome = if args.overwrite { "deleted if present, not" } else { "not" };
+        log::warn!("{lines} expired: such keys {verb} {outcome} imported");
     }
+    let conflicts = report.conflicts.describe_conflicts(context.global.dry_run);
     if let Some(interruption) = &report.interruption {
-        return Err(interrupted_error(interruption, &report, args, context));
+        return Err(interrupted_error(interruption, &report, args, context).details(conflicts));
     }
     if !report.errors.is_empty() {
-        return Err(invalid_lines_error(&report, context.global.dry_run));
+        return Err(invalid_lines_error(&report, context.global.dry_run).details(conflicts));
     }
+    report.conflicts.ensure_no_conflicts(context.global.dry_run)?;
     print_report(&report, start.elapsed(), context.global.dry_run, out)?;
     Ok(Exit::Success)
 }
@@ -98,7 +107,7 @@ fn print_report(
 ) -> Result<(), CliError> {
     let lines_per_second = report.lines_read as f64 / elapsed.as_secs_f64().max(1e-9);
     // A dry run writes no lines.
-    let imported_count = report.lines_written.saturating_sub(report.lines_expired);
+    let imported_count = report.lines_done.saturating_sub(report.lines_expired);
     if out.is_json() {
         return out.print_json(&ImportJson {
             v: JSON_VERSION,
@@ -110,6 +119,7 @@ fn print_report(
             value_bytes: report.value_bytes,
             seconds: Seconds(elapsed),
             lines_per_second: (lines_per_second * 10.0).round() / 10.0,
+            equal: report.keys_equal,
         });
     }
     let bytes = output::format_bytes(report.value_bytes);
@@ -125,11 +135,12 @@ fn print_report(
         ));
     }
     out.print_line(format!(
-        "{} {}, {bytes} of values{expired}, in {} ({}/s)",
+        "{} {}, {bytes} of values{expired}, in {} ({}/s){}",
         styled(SUCCESS_STYLE, "imported"),
         output::pluralize(imported_count, "line", "lines"),
         output::format_duration(elapsed),
-        output::format_count(lines_per_second as u64)
+        output::format_count(lines_per_second as u64),
+        describe_equal_keys(report.keys_equal)
     ))
 }
 
@@ -152,7 +163,7 @@ fn invalid_lines_error(report: &ImportReport, dry_run: bool) -> CliError {
     let outcome = if dry_run {
         "nothing was sent".to_owned()
     } else {
-        format!("the other {} are done", output::format_count(report.lines_written))
+        format!("the other {} are done", output::format_count(report.lines_done))
     };
     CliError::new(
         ErrorCode::BadInput,
@@ -168,7 +179,7 @@ fn interrupted_error(
     args: &ImportArgs,
     context: &Context,
 ) -> CliError {
-    let imported_count = output::format_count(report.lines_written);
+    let imported_count = output::format_count(report.lines_done);
     let resume_line = interruption.resume_line;
     let error = match &interruption.reason {
         StopReason::Input(error) => CliError::file_io(args.input(), "read", error),
@@ -192,9 +203,10 @@ fn interrupted_error(
         _ if !report.is_splittable => "run it again from the start".to_owned(),
         _ => {
             let file = output::shell_quote_path(args.input());
+            let option = if args.overwrite { " --overwrite" } else { "" };
             format!(
                 "run it again from the start, or from that line: `tail -n +{resume_line} {file} | \
-                 {} import -`",
+                 {} import{option} -`",
                 context.command_prefix()
             )
         }

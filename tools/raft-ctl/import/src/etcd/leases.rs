@@ -4,6 +4,9 @@
 //! in the cluster by giving it a TTL of one day. When the import ends, it *releases* the leases by
 //! restoring their real TTLs.
 //!
+//! A lease that the cluster already has is *foreign* if it has keys and isn't held, as it would be
+//! after a killed import. Changing its TTL would change those keys, so that needs `--overwrite`.
+//!
 //! The lifecycle of a lease:
 //!
 //! 1. [`LeaseMirror::key_expiry`] queries etcd when the lease's first key is read.
@@ -21,12 +24,16 @@ use std::{mem, thread};
 use raft_client::{Client, ClientError};
 use raft_commands::etcd::lease_session_name;
 use raft_commands::etcd::messages::{LeaseRequest, LeaseTimeToLiveResponse};
+use raft_ctl_args::ImportArgs;
+use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::context::Context;
 use raft_ctl_core::diagnose;
 use raft_ctl_core::error::CliError;
+use raft_state::kv::Inspection;
 
 use super::client::EtcdClient;
 use super::grpc::RpcError;
+use crate::lookup::MAX_KEYS_PER_LOOKUP;
 use crate::source::RecordExpiry;
 
 /// The lease id of a key without a lease.
@@ -34,6 +41,9 @@ const NO_LEASE: i64 = 0;
 
 /// The TTL of a held lease. It runs out only if the import is killed.
 const HOLD_TTL: Duration = Duration::from_secs(24 * 3600);
+
+/// Subtracted from the TTL of a held lease to mark it. The TTLs of etcd are whole seconds.
+const HOLD_MARK: Duration = Duration::from_millis(1);
 
 /// The shortest timeout that a session can have.
 const MIN_SESSION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -59,11 +69,13 @@ struct Lease {
     /// When the lease was last extended by [`HOLD_TTL`] in the cluster, or `None` if it doesn't
     /// exist there yet.
     held_at: Option<Instant>,
+    is_foreign: bool,
 }
 
 /// The leases of the keys that were read so far.
-#[derive(Default)]
 pub(super) struct LeaseMirror {
+    overwrites: bool,
+    is_following: bool,
     /// The state of each lease when etcd was first queried. A sweep removes expired leases.
     by_id: BTreeMap<i64, LeaseState>,
     /// The next sweep starts after this id, or from the beginning if it is `None`.
@@ -92,6 +104,11 @@ enum LeaseUpdate {
 }
 
 impl LeaseMirror {
+    pub(super) fn new(args: &ImportArgs) -> LeaseMirror {
+        let (overwrites, is_following) = (args.overwrite, args.follow);
+        LeaseMirror { overwrites, is_following, by_id: BTreeMap::new(), last_swept_id: None }
+    }
+
     /// Returns the expiry of a key with this lease. etcd is queried only once per lease.
     pub(super) fn key_expiry(
         &mut self,
@@ -115,24 +132,51 @@ impl LeaseMirror {
         self.by_id.keys().copied().collect()
     }
 
-    /// Creates or renews these leases in the cluster, so that they are held. Skips unknown and
-    /// expired leases, and those with at least half of [`HOLD_TTL`] remaining.
+    /// Creates or renews these leases in the cluster, so that they are held. Skips unknown,
+    /// expired and foreign leases, and those with at least half of [`HOLD_TTL`] remaining.
     pub(super) fn ensure_granted(
         &mut self,
         ids: Vec<i64>,
         context: &Context,
     ) -> Result<(), CliError> {
+        if !self.overwrites {
+            self.mark_foreign(&ids, context)?;
+        }
         let mut updates = Vec::new();
         for id in ids {
             let Some(LeaseState::Live(lease)) = self.by_id.get_mut(&id) else { continue };
             let needs_renewal =
                 lease.held_at.is_none_or(|held_at| held_at.elapsed() > HOLD_TTL / 2);
-            if needs_renewal {
+            if needs_renewal && !lease.is_foreign {
                 lease.held_at = Some(Instant::now());
-                updates.push((id, LeaseUpdate::Extend(lease.granted_ttl.max(HOLD_TTL))));
+                updates
+                    .push((id, LeaseUpdate::Extend(lease.granted_ttl.max(HOLD_TTL) - HOLD_MARK)));
             }
         }
         apply_updates(&updates, context)
+    }
+
+    /// Looks up those of the leases that this import doesn't hold yet.
+    fn mark_foreign(&mut self, ids: &[i64], context: &Context) -> Result<(), CliError> {
+        let is_new = |id: &i64| {
+            matches!(self.by_id.get(id), Some(LeaseState::Live(Lease { held_at: None, .. })))
+        };
+        let new_ids: Vec<i64> = ids.iter().copied().filter(is_new).collect();
+        for chunk in new_ids.chunks(MAX_KEYS_PER_LOOKUP) {
+            for id in context.request(|client| find_foreign(chunk, client))? {
+                // Unless it is held, the lease could expire in the cluster while etcd renews it.
+                if self.is_following {
+                    let message = format!("the cluster has other keys with etcd's lease {id:x}");
+                    return Err(CliError::new(ErrorCode::Differs, message).hint(
+                        "the import has stopped; --overwrite lets it change when those keys expire",
+                    ));
+                }
+                if let Some(LeaseState::Live(lease)) = self.by_id.get_mut(&id) {
+                    lease.is_foreign = true;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Queries etcd for the next few leases, revokes those that have expired there, and keeps
@@ -187,6 +231,24 @@ impl LeaseMirror {
     }
 }
 
+fn find_foreign(ids: &[i64], client: &mut Client) -> Result<Vec<i64>, ClientError> {
+    let names: Vec<_> = ids.iter().map(|id| lease_session_name(*id)).collect();
+    let sessions = names.iter().map(|name| &name[..]).collect();
+    let inspected = client.inspect(&Inspection { ranges: Vec::new(), sessions })?.answer;
+    let mut foreign_ids = Vec::new();
+    for ((id, name), session) in ids.iter().zip(&names).zip(inspected.sessions) {
+        let Some(session) = session.filter(|session| !session.keys.is_empty()) else { continue };
+        // In the middle of `LeaseUpdate::Shorten`, a lease has no timeout of its own.
+        let is_held = session.timeout.subsec_nanos() != 0
+            || (session.timeout == inspected.session_timeout
+                && client.session_state(name)?.answer.is_some_and(|state| state.timeout.is_none()));
+        if !is_held {
+            foreign_ids.push(*id);
+        }
+    }
+    Ok(foreign_ids)
+}
+
 fn fetch_lease(id: i64, etcd: &mut EtcdClient) -> Result<LeaseState, RpcError> {
     let LeaseTimeToLiveResponse { ttl, granted_ttl, .. } = etcd.with_retries(|etcd| {
         etcd.call("Lease/LeaseTimeToLive", &LeaseRequest { id, keys: false })
@@ -203,6 +265,7 @@ fn fetch_lease(id: i64, etcd: &mut EtcdClient) -> Result<LeaseState, RpcError> {
         granted_ttl: granted,
         remaining_ttl: rounded_up.min(granted),
         held_at: None,
+        is_foreign: false,
     }))
 }
 

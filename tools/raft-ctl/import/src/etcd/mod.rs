@@ -13,6 +13,7 @@ mod watch;
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek, Write};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
@@ -26,6 +27,7 @@ use self::client::EtcdClient;
 use self::grpc::RpcError;
 use self::leases::{LeaseMirror, ReleaseTtl};
 use self::paginator::RangePaginator;
+use super::guard::WriteGuard;
 use super::remote::RemoteServer;
 use super::rereadable::spool_io_error;
 use super::source::{
@@ -71,7 +73,7 @@ impl EtcdSource {
         Ok(EtcdSource {
             client,
             prefix,
-            leases: LeaseMirror::default(),
+            leases: LeaseMirror::new(args),
             snapshot: None,
             imported_revision: LATEST_REVISION,
             connection_count: args.clients,
@@ -167,14 +169,15 @@ impl ImportSource for EtcdSource {
     fn follow(
         &mut self,
         context: &Context,
+        guard: &Arc<WriteGuard>,
         observer: &mut dyn FollowObserver,
     ) -> Result<(), CliError> {
         // The snapshot is outdated from now on. The next pass downloads a new one.
         self.snapshot = None;
-        watch::follow(self, context, observer)
+        watch::follow(self, context, guard, observer)
     }
 
-    fn finish(&mut self, context: &Context) -> Result<(), CliError> {
+    fn finish(&mut self, context: &Context, _: &WriteGuard) -> Result<(), CliError> {
         let ttl = if self.is_following { ReleaseTtl::Granted } else { ReleaseTtl::Remaining };
         self.leases.release(ttl, context)
     }

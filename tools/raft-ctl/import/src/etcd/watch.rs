@@ -9,6 +9,7 @@
 //! no message has followed it for [`SETTLING_TIME`]. After a failure, a new watch resumes from that
 //! revision.
 
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -23,6 +24,7 @@ use raft_state::kv::KeyRange;
 
 use super::grpc::{GrpcStream, RpcError};
 use super::{EtcdSource, fetch_latest_revision, paginator};
+use crate::guard::WriteGuard;
 use crate::probe::{Permission, RecordValidator};
 use crate::source::{FollowObserver, ImportRecord, RecordExpiry, RecordValue, ReplicationLag};
 use crate::writer::RecordWriter;
@@ -33,6 +35,8 @@ const ROUND_DURATION: Duration = Duration::from_millis(250);
 /// Before 3.4.25, etcd may report progress ahead of events that it hasn't sent yet. It sends such
 /// events every 100 ms, so a report is trusted only if none has followed for this long.
 const SETTLING_TIME: Duration = Duration::from_millis(500);
+
+const RESTART_HINT: &str = "the cluster lacks later changes; run the command again with --replace";
 
 struct EtcdWatcher<'a> {
     etcd: &'a mut EtcdSource,
@@ -67,9 +71,10 @@ enum RoundError {
 pub(super) fn follow(
     etcd: &mut EtcdSource,
     context: &Context,
+    guard: &Arc<WriteGuard>,
     observer: &mut dyn FollowObserver,
 ) -> Result<(), CliError> {
-    let writer = RecordWriter::start(context, etcd.connection_count)?;
+    let writer = RecordWriter::start(context, etcd.connection_count, guard)?;
     let validator = RecordValidator::new(context);
     let mut watcher = EtcdWatcher {
         etcd,
@@ -115,11 +120,22 @@ impl EtcdWatcher<'_> {
                 Err(RoundError::Apply(error)) => return Err(error),
             }
             self.writer.flush()?;
+            self.ensure_no_conflicts()?;
             observer.report_lag(self.lag(latest_revision, changes_before));
             // Check the next few leases, and revoke those that have expired in etcd.
             self.etcd.leases.sweep(&mut self.etcd.client, self.context)?;
         }
         Ok(())
+    }
+
+    /// Fails if etcd has changed a key that a client of the cluster has written.
+    fn ensure_no_conflicts(&self) -> Result<(), CliError> {
+        let conflicts = self.writer.stats().conflicts();
+        let Some(description) = conflicts.describe_conflicts(false) else { return Ok(()) };
+        Err(conflicts
+            .to_error(format!("the import stopped: {description}"))
+            .detail("a client has written to the cluster; --overwrite would undo that")
+            .hint(RESTART_HINT))
     }
 
     /// Returns the lag after a round. `latest_revision` and `changes_before` are etcd's revision
@@ -271,7 +287,6 @@ impl EtcdWatcher<'_> {
         }
         let key = output::quote_short(&record.key);
         let message = format!("the import stopped at a change of {key}: {reason}");
-        let hint = "the cluster lacks later changes; run the command again with --replace";
-        Err(CliError::new(ErrorCode::TooLarge, message).hint(hint))
+        Err(CliError::new(ErrorCode::TooLarge, message).hint(RESTART_HINT))
     }
 }

@@ -1,4 +1,4 @@
-//! Warns if a dump is only the first part of an append-only file (AOF).
+//! Detects that a dump is only the first part of an append-only file (AOF).
 //!
 //! Since Redis 7, an AOF is a directory with a base, `NAME.N.base.rdb`, and the writes since then,
 //! in one or more files `NAME.N.incr.aof`.
@@ -9,9 +9,9 @@ use std::path::Path;
 const ADVICE: &str = "to import those too, start Redis on the whole directory, and use --from \
                       redis://HOST:PORT";
 
-/// Returns a warning if the dump at `path` may lack later writes. `is_marked` says whether its
+/// Describes the writes that the dump at `path` may lack. `is_marked` says whether its
 /// content identifies it as a base, which also works for a pipe or a renamed file.
-pub(super) fn missing_writes_warning(path: &Path, is_marked: bool) -> Option<String> {
+pub(super) fn describe_missing_writes(path: &Path, is_marked: bool) -> Option<String> {
     let name = aof_name(path);
     if name.is_none() && !is_marked {
         return None;

@@ -5,8 +5,8 @@
 //! The original time can be computed from the stored one, so the import needs no list of the
 //! affected keys.
 //!
-//! [`restore_expiries`] scans the cluster's keys. For each key whose TTL looks postponed, it sends
-//! a *correction*: a `PEXPIREAT` with a time one year earlier.
+//! [`restore_expiries`] scans the cluster's keys. For each of the import's own keys whose TTL looks
+//! postponed, it sends a *correction*: a `PEXPIREAT` with a time one year earlier.
 
 use std::thread;
 use std::time::Duration;
@@ -23,6 +23,7 @@ use raft_state::kv::{Inspection, KeyRange, MAX_KEY_BYTES, MAX_TIME_TO_LIVE, Rang
 
 use super::databases::{DatabaseFilter, key_range};
 use super::runner::BatchRunner;
+use crate::guard::{KeyState, WriteGuard};
 use crate::source::now_ms;
 
 /// A year.
@@ -41,7 +42,7 @@ const CONNECTION_COUNT: usize = 4;
 
 /// Returns the expiry time to store in place of the original one. Both are Unix times in
 /// milliseconds.
-pub(super) fn postpone_expiry(expires_at_ms: i64) -> i64 {
+pub(crate) fn postpone_expiry(expires_at_ms: i64) -> i64 {
     expires_at_ms.saturating_add(POSTPONEMENT_MS)
 }
 
@@ -49,8 +50,10 @@ pub(super) fn postpone_expiry(expires_at_ms: i64) -> i64 {
 pub(super) fn restore_expiries(
     databases: DatabaseFilter,
     context: &Context,
+    guard: &WriteGuard,
 ) -> Result<(), CliError> {
-    let mut runners: [_; CONNECTION_COUNT] = std::array::from_fn(|_| BatchRunner::new(context));
+    let mut runners: [_; CONNECTION_COUNT] =
+        std::array::from_fn(|_| BatchRunner::new(context, guard));
     let mut progress = Progress::counter("TTLs restored");
     let mut restored_count = 0;
     let mut client = context.client();
@@ -61,7 +64,7 @@ pub(super) fn restore_expiries(
             restored_count += corrections.len() as u64;
             // The operator's clients are stopped until this is done. To save time, the next page is
             // read while the previous one is corrected.
-            let read_next_page = || cursor.next_corrections(&mut client, context);
+            let read_next_page = || cursor.next_corrections(&mut client, context, guard);
             corrections = execute_concurrently(&corrections, &mut runners, read_next_page)?;
             progress.set_position(restored_count);
         }
@@ -94,8 +97,7 @@ fn execute_calls(calls: &[Call], runner: &mut BatchRunner<'_>) -> Result<(), Cli
     for call in calls {
         runner.enqueue(call.clone())?;
     }
-    runner.flush()?;
-    Ok(())
+    runner.flush()
 }
 
 /// A paging cursor over the keys of one database in the cluster.
@@ -119,6 +121,7 @@ impl PageCursor {
         &mut self,
         client: &mut Client,
         context: &Context,
+        guard: &WriteGuard,
     ) -> Result<Vec<Call>, CliError> {
         let Some(first_key) = self.next_key.take() else { return Ok(Vec::new()) };
         let range = key_range(self.database);
@@ -133,12 +136,15 @@ impl PageCursor {
             self.next_key = page.keys.last().map(|last| successor(&last.key));
         }
         let mut corrections = Vec::new();
-        for key in &page.keys {
+        for key in page.keys.iter().filter(|key| guard.owns(key)) {
             if let Some(ttl_ms) = original_ttl_ms(key, response.log_time) {
                 let name = Bytes::copy_from_slice(self.database.strip_prefix(&key.key));
                 let expires_at_ms = (wall_clock_ms + ttl_ms).to_string();
                 let command = vec!["PEXPIREAT".into(), name, expires_at_ms.into()];
-                corrections.push(Call::single(self.database, command));
+                // The correction is skipped if a client changes the key first.
+                let watched = vec![KeyState::of(key).watch(&key.key)];
+                let call = Call::single(self.database, command);
+                corrections.push(Call { is_transaction: true, watched, ..call });
             }
         }
         Ok(corrections)

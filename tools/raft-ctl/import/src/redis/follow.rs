@@ -12,9 +12,10 @@ use raft_ctl_core::error::CliError;
 
 use super::connection::{RedisConnection, RedisServer};
 use super::feed::ReplicationFeed;
+use super::guarded_runner::GuardedRunner;
 use super::resp::{ReadResp, unexpected_reply};
-use super::runner::BatchRunner;
 use super::translate::{CommandTranslator, ReplayStep};
+use crate::guard::WriteGuard;
 use crate::source::{FollowObserver, ReplicationLag};
 
 /// How often the lag is measured and reported.
@@ -33,7 +34,7 @@ pub(super) struct RedisReplica<'a> {
     /// Turns each command of the stream into steps for the cluster.
     translator: &'a mut CommandTranslator,
     /// Queues the steps, and executes them on the cluster in batches.
-    runner: BatchRunner<'a>,
+    runner: GuardedRunner<'a>,
 }
 
 impl<'a> RedisReplica<'a> {
@@ -42,6 +43,7 @@ impl<'a> RedisReplica<'a> {
         feed: ReplicationFeed,
         translator: &'a mut CommandTranslator,
         context: &'a Context,
+        guard: &'a WriteGuard,
     ) -> RedisReplica<'a> {
         let stream = BufReader::with_capacity(READ_BUFFER_BYTES, feed);
         RedisReplica {
@@ -49,7 +51,7 @@ impl<'a> RedisReplica<'a> {
             control_connection: None,
             stream,
             translator,
-            runner: BatchRunner::new(context),
+            runner: GuardedRunner::new(context, guard),
         }
     }
 

@@ -5,8 +5,8 @@
 //! parser (`rdb/`) serves all cases, and the snapshot can be read repeatedly.
 //!
 //! With `--follow`, the replication stream is then processed in stages: `feed.rs` receives it,
-//! `follow.rs` parses its commands, `translate.rs` adapts them to the cluster, and `runner.rs`
-//! executes them there.
+//! `follow.rs` parses its commands, `translate.rs` adapts them to the cluster, and
+//! `guarded_runner.rs` executes them there.
 
 mod aof;
 mod connection;
@@ -15,6 +15,7 @@ mod dump_file;
 mod expiry;
 mod feed;
 mod follow;
+mod guarded_runner;
 mod pipe;
 mod preflight;
 pub mod rdb;
@@ -29,6 +30,7 @@ mod translate;
 use std::fs::File;
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
 use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
@@ -37,12 +39,14 @@ use raft_state::kv::KeyRange;
 use self::connection::{RedisConnection, RedisServer, ServerInfo};
 use self::databases::DatabaseFilter;
 use self::dump_file::DumpFile;
+pub(crate) use self::expiry::postpone_expiry;
 use self::feed::ReplicationFeed;
 use self::follow::RedisReplica;
 pub(crate) use self::pipe::PipeEncoder;
 pub(crate) use self::rdb::is_dump;
 use self::resp::is_error_reply;
 use self::translate::CommandTranslator;
+use super::guard::WriteGuard;
 use super::remote::RemoteServer;
 use super::source::{FollowObserver, ImportSource, ItemSink, SourceItem};
 
@@ -60,8 +64,8 @@ struct RedisSource {
     name: String,
     file: DumpFile,
     databases: DatabaseFilter,
-    /// Warnings about the source, emitted at the start of each pass over the snapshot.
-    warnings: Vec<String>,
+    /// What concerns the whole source, emitted at the start of each pass over the snapshot.
+    notices: Vec<SourceItem>,
     /// `None` for a file.
     server: Option<RedisServer>,
     /// With `--follow`, the stream of writes since the snapshot. `follow` takes ownership of it.
@@ -75,8 +79,9 @@ pub(super) fn open_file(
 ) -> Result<Box<dyn ImportSource>, CliError> {
     let databases = DatabaseFilter::All;
     let file = DumpFile::open(file, databases, ImportMode::Snapshot)?;
-    let warnings = Vec::from_iter(aof::missing_writes_warning(path, file.is_aof_base()));
-    Ok(Box::new(RedisSource { name, file, databases, warnings, server: None, feed: None }))
+    let missing_writes = aof::describe_missing_writes(path, file.is_aof_base());
+    let notices = Vec::from_iter(missing_writes.map(SourceItem::Unsupported));
+    Ok(Box::new(RedisSource { name, file, databases, notices, server: None, feed: None }))
 }
 
 /// Connects to a server, and fetches its snapshot.
@@ -114,6 +119,7 @@ impl RedisSource {
             preflight::collect_warnings(&info, &mut connection).map_err(to_cli_error)?;
 
         let mut feed = None;
+        let mut scan_notice = None;
         let file = match replication::fetch_snapshot(&mut connection, mode) {
             Ok((file, position)) => {
                 if mode == ImportMode::Follow {
@@ -129,22 +135,23 @@ impl RedisSource {
             }
             // Managed servers often forbid replication.
             Err(rejection) => {
-                warnings.push(format!(
-                    "Redis rejected the snapshot request ({rejection}), so its keys were read \
-                     one by one: concurrent writes may be missing"
-                ));
                 let database_numbers =
                     databases_to_scan(databases, &mut connection, &info, &mut warnings)
                         .map_err(to_cli_error)?;
                 // The old connection may no longer have database 0 selected.
                 let mut new_connection = server.connect().map_err(to_cli_error)?;
-                scan::fetch_keys(&mut new_connection, &info, &database_numbers)
-                    .map_err(to_cli_error)?
+                let before = new_connection.info("default").map_err(to_cli_error)?;
+                let file = scan::fetch_keys(&mut new_connection, &info, &database_numbers)
+                    .map_err(to_cli_error)?;
+                let after = new_connection.info("default").map_err(to_cli_error)?;
+                scan_notice = scan::check_for_writes(&before, &after, &rejection);
+                file
             }
         };
         let name = server.remote.to_string();
         let file = DumpFile::open(file, databases, mode)?;
-        Ok(RedisSource { name, file, databases, warnings, server: Some(server), feed })
+        let notices = warnings.into_iter().map(SourceItem::Warning).chain(scan_notice).collect();
+        Ok(RedisSource { name, file, databases, notices, server: Some(server), feed })
     }
 }
 
@@ -174,9 +181,7 @@ impl ImportSource for RedisSource {
     }
 
     fn read(&mut self, sink: &mut ItemSink<'_>) -> Result<(), CliError> {
-        for warning in &self.warnings {
-            sink(SourceItem::Warning(warning.clone()))?;
-        }
+        self.notices.iter().cloned().try_for_each(&mut *sink)?;
         self.file.read(sink)
     }
 
@@ -184,9 +189,14 @@ impl ImportSource for RedisSource {
         self.databases.iter().map(databases::key_range).collect()
     }
 
+    fn postpones_ttls(&self) -> bool {
+        true
+    }
+
     fn follow(
         &mut self,
         context: &Context,
+        guard: &Arc<WriteGuard>,
         observer: &mut dyn FollowObserver,
     ) -> Result<(), CliError> {
         let feed = self.feed.take();
@@ -194,7 +204,7 @@ impl ImportSource for RedisSource {
             return Err(CliError::usage("only a server can be followed"));
         };
         let mut translator = CommandTranslator::new(self.databases, self.file.stream_database());
-        let result = RedisReplica::new(server, feed, &mut translator, context).run(observer);
+        let result = RedisReplica::new(server, feed, &mut translator, context, guard).run(observer);
         // Expiry times are postponed during `--follow` (see `expiry.rs`). `finish` must restore
         // them even after a failure.
         self.file.has_postponed_expiries |= translator.has_postponed_expiries;
@@ -206,14 +216,14 @@ impl ImportSource for RedisSource {
         })
     }
 
-    fn finish(&mut self, context: &Context) -> Result<(), CliError> {
+    fn finish(&mut self, context: &Context, guard: &WriteGuard) -> Result<(), CliError> {
         // If `follow` never ran, this stops the thread that receives the stream.
         self.feed = None;
         if !self.file.has_postponed_expiries {
             return Ok(());
         }
         self.file.has_postponed_expiries = false;
-        expiry::restore_expiries(self.databases, context).map_err(|error| {
+        expiry::restore_expiries(self.databases, context, guard).map_err(|error| {
             error.detail("keys with a time to live may not expire: import again, with --replace")
         })
     }

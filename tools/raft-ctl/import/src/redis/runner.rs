@@ -7,23 +7,26 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use raft_client::{ClientError, Pipeline};
-use raft_commands::redis::{Batch, Call, CallOutcome, Database, Reply};
+use raft_commands::redis::{Batch, Call, CallOutcome, Reply};
 use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::{diagnose, output};
 
+use crate::guard::WriteGuard;
 use crate::session::{self, MAX_IDLE_TIME};
 use crate::source::now_ms;
 
 /// The batch limits: roughly as much as a leader executes at once.
-const MAX_BATCH_CALLS: usize = 1000;
+pub(super) const MAX_BATCH_CALLS: usize = 1000;
 const MAX_BATCH_BYTES: usize = 1 << 20;
 
 /// Groups calls into batches. Only one batch is in flight at a time, because concurrent batches
 /// could take effect in any order.
 pub(super) struct BatchRunner<'a> {
     context: &'a Context,
+    /// Learns which entries are the import's.
+    guard: &'a WriteGuard,
     /// Opened for the first batch, and reopened after a failure or a long idle period.
     connection: Option<SessionConnection>,
     /// The calls that the cluster hasn't executed yet, and their size.
@@ -37,9 +40,9 @@ struct SessionConnection {
     last_used: Instant,
 }
 
-impl BatchRunner<'_> {
-    pub(super) fn new(context: &Context) -> BatchRunner<'_> {
-        BatchRunner { context, connection: None, queued: Batch::default(), queued_bytes: 0 }
+impl<'a> BatchRunner<'a> {
+    pub(super) fn new(context: &'a Context, guard: &'a WriteGuard) -> BatchRunner<'a> {
+        BatchRunner { context, guard, connection: None, queued: Batch::default(), queued_bytes: 0 }
     }
 
     /// Queues a call, after flushing the batch if it is full.
@@ -55,22 +58,24 @@ impl BatchRunner<'_> {
         Ok(())
     }
 
-    /// Deletes all keys of a database.
-    pub(super) fn clear_database(&mut self, database: Database) -> Result<(), CliError> {
-        // RAFT.FLUSH deletes a page of keys. As with SCAN, the first and the last cursor are 0.
-        let mut cursor = Bytes::from("0");
-        loop {
-            self.enqueue(Call::single(database, vec!["RAFT.FLUSH".into(), "DB".into(), cursor]))?;
-            match self.flush()? {
-                Some(Reply::Bulk(next_cursor)) if next_cursor != "0" => cursor = next_cursor,
-                _ => return Ok(()),
-            }
-        }
+    /// Executes one call after the queued ones, and returns its reply, which may be an error.
+    pub(super) fn execute(&mut self, call: Call) -> Result<Reply, CliError> {
+        self.flush()?;
+        self.queued.calls.push(call);
+        self.execute_queued(|_, _| Ok(()))
     }
 
-    /// Executes the queued calls, and returns the reply to the last. Fails if a reply is an error.
-    pub(super) fn flush(&mut self) -> Result<Option<Reply>, CliError> {
-        let mut last_reply = None;
+    /// Executes the queued calls. Fails if a reply is an error.
+    pub(super) fn flush(&mut self) -> Result<(), CliError> {
+        self.execute_queued(check_reply).map(drop)
+    }
+
+    /// Passes each reply to `check`, and returns the last.
+    fn execute_queued(
+        &mut self,
+        check: fn(&Call, &Reply) -> Result<(), CliError>,
+    ) -> Result<Reply, CliError> {
+        let mut last_reply = Reply::Null;
         // The leader may execute only the first calls of a batch. The rest is sent again.
         while !self.queued.calls.is_empty() {
             let response =
@@ -88,8 +93,8 @@ impl BatchRunner<'_> {
                     CallOutcome::Reply(reply) => reply,
                     _ => Reply::Null,
                 };
-                check_reply(&call, &reply)?;
-                last_reply = Some(reply);
+                check(&call, &reply)?;
+                last_reply = reply;
             }
         }
         self.queued_bytes = 0;
@@ -121,13 +126,15 @@ impl BatchRunner<'_> {
         pipeline.execute(&self.queued.encode()).expect("nothing else is in flight");
         let (_ticket, result) = pipeline.receive_encoded()?.pop().expect("one batch is in flight");
         self.connection = Some(SessionConnection { pipeline, last_used: Instant::now() });
-        Ok(result?.answer.into())
+        let response = result?;
+        self.guard.add_entry(response.id.index);
+        Ok(response.answer.into())
     }
 }
 
 /// Fails if any command of the call got an error reply. Redis replicates only successful commands,
 /// so an error reply means that the cluster has diverged from Redis.
-fn check_reply(call: &Call, reply: &Reply) -> Result<(), CliError> {
+pub(super) fn check_reply(call: &Call, reply: &Reply) -> Result<(), CliError> {
     let replies = match reply {
         Reply::Array(replies) if call.is_transaction => replies,
         _ => std::slice::from_ref(reply),

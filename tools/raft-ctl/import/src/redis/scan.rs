@@ -13,7 +13,7 @@ use super::resp::{
     ARRAY_MARKER, BULK_MARKER, CRLF, INTEGER_MARKER, ReadResp, encode_command, is_error_reply,
 };
 use super::spool::SpoolFile;
-use crate::source::now_ms;
+use crate::source::{SourceItem, now_ms};
 
 /// How many keys are fetched together. Redis buffers all their values at once.
 const KEYS_PER_PAGE: &str = "256";
@@ -55,6 +55,32 @@ fn try_select(connection: &mut RedisConnection, database: u64) -> io::Result<boo
         Err(error) if is_error_reply(&error) => Ok(false),
         Err(error) => Err(error),
     }
+}
+
+/// Compares the server's `INFO` from before and after a scan. A scan is no snapshot: it misses a key
+/// that is renamed meanwhile, for example. `rejection` is the server's reply to replication.
+pub(super) fn check_for_writes(
+    before: &ServerInfo,
+    after: &ServerInfo,
+    rejection: &io::Error,
+) -> Option<SourceItem> {
+    const CHANGE_COUNT: &str = "rdb_changes_since_last_save";
+
+    let cause = format!(
+        "Redis rejected the snapshot request ({rejection}), so its keys were read one by one"
+    );
+    if before.get(CHANGE_COUNT).is_none() {
+        return Some(SourceItem::Warning(format!("{cause}: concurrent writes may be missing")));
+    }
+    // A save resets the count.
+    let has_changed = [CHANGE_COUNT, "rdb_last_save_time"]
+        .into_iter()
+        .any(|field| before.get(field) != after.get(field));
+    has_changed.then(|| {
+        SourceItem::Unsupported(format!(
+            "{cause}, and it has written or saved keys meanwhile; stop its writers, and try again"
+        ))
+    })
 }
 
 /// Copies the keys of `databases` into a temporary RDB file. The connection must have database 0

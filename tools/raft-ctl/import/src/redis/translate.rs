@@ -163,7 +163,7 @@ impl CommandTranslator {
 }
 
 /// The number of the other database that a command writes to, if it names one.
-fn destination_database(name: &[u8], command: &Argv) -> Option<i64> {
+pub(super) fn destination_database(name: &[u8], command: &Argv) -> Option<i64> {
     match name {
         // MOVE key database
         b"move" => integer_at(command, 2),
