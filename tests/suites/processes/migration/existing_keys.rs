@@ -63,7 +63,8 @@ fn differing_keys_are_counted_and_change_only_with_overwrite() {
             let output = cluster.try_ctl(&format!("{import} imported{option}"));
             assert_contains(&output.stderr, &["7 keys differ", outcome, "--overwrite"]);
             output.expect_code(1);
-            assert_eq!(cluster.try_ctl("del new").code == 0, option.is_empty());
+            assert_eq!(cluster.try_ctl("get new").code == 0, option.is_empty());
+            cluster.ctl("del new");
             assert_eq!(cluster.ctl("export --ttl"), before);
         }
         cluster.ctl(&format!("{import} imported --overwrite"));
