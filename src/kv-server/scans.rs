@@ -4,7 +4,7 @@
 //! [`ScanQueue::start`] sends the first page. If there are more, the scan keeps a copy-on-write
 //! clone of the state, from which [`ScanQueue::send_next_page`] continues. While such a clone
 //! exists, writes must copy the data that they modify, so [`ScanQueue::abort_expired`] aborts scans that
-//! take too long or retain too much memory.
+//! stall or retain too much memory.
 //!
 //! There are three kinds of scans: a [`Scan`] of keys and values, an [`Inspection`] of several
 //! ranges and sessions, and a [`TypedScan`], which is aware of Redis data types.
@@ -30,8 +30,8 @@ const MAX_SCANS_PER_CLIENT: usize = 8;
 /// The maximum size of a page, unless a single key-value pair is larger.
 const MAX_PAGE_BYTES: u32 = 256 << 10;
 
-/// How long a scan may retain its clone of the state.
-const MAX_STATE_AGE: Duration = Duration::from_secs(60);
+/// How long a scan may retain its clone of the state without sending a page.
+const MAX_IDLE_TIME: Duration = Duration::from_secs(60);
 
 /// The clones retained by scans may use at most `size of the largest state + EXTRA_STATE_BYTES` of
 /// memory.
@@ -64,7 +64,8 @@ struct ActiveScan {
     /// `since_leader_contact`.
     log_time: LogTime,
     since_leader_contact: Option<Duration>,
-    started_at: Time,
+    /// When the scan expires, unless it sends another page.
+    expires_at: Time,
     /// The value of [`StreamContext::copied_bytes`], a running estimate of the bytes that
     /// copy-on-write has duplicated, when the scan started.
     copied_bytes_at_start: u64,
@@ -110,9 +111,9 @@ impl ScanQueue {
         !self.active.is_empty()
     }
 
-    /// Returns when the oldest scan expires.
+    /// Returns when the next scan expires.
     pub(crate) fn deadline(&self) -> Option<Time> {
-        self.active.iter().map(|scan| scan.started_at + MAX_STATE_AGE).min()
+        self.active.iter().map(|scan| scan.expires_at).min()
     }
 
     /// Returns an upper bound on the memory of the retained states. Two consecutive states differ
@@ -226,7 +227,7 @@ impl ScanQueue {
             state,
             log_time: read.log_time.expect("a read has a log time by the time it is served"),
             since_leader_contact,
-            started_at: context.now,
+            expires_at: context.now + MAX_IDLE_TIME,
             copied_bytes_at_start: context.copied_bytes,
         };
         let has_capacity = self.has_capacity(read.client);
@@ -263,13 +264,14 @@ impl ScanQueue {
             context.clients.complete_request(scan.client);
             context.defer_drop(scan.state);
         } else {
+            scan.expires_at = context.now + MAX_IDLE_TIME;
             self.active.push_back(scan);
         }
         Some(reply_bytes + progress.counted * WORK_PER_COUNTED_KEY)
     }
 
-    /// Aborts scans, oldest first, until none is too old and the retained states fit into the
-    /// memory limit.
+    /// Aborts the scans that have stalled, and then the oldest ones until the retained states fit
+    /// into the memory limit.
     pub(super) fn abort_expired(
         &mut self,
         context: &mut StreamContext<'_>,
@@ -281,11 +283,13 @@ impl ScanQueue {
         let retained_sizes = self.active.iter().map(|scan| size(&scan.state));
         let state_bytes = retained_sizes.fold(size(current_state), u64::max);
         let max_bytes = spare_bytes.min(state_bytes + EXTRA_STATE_BYTES);
-        while let Some((position, oldest)) =
-            self.active.iter().enumerate().min_by_key(|(_, scan)| scan.started_at)
+        let now = context.now;
+        while let Some((position, next)) = (self.active.iter().enumerate())
+            .min_by_key(|(_, scan)| (scan.expires_at > now, scan.state.applied().index))
         {
-            let is_too_old = oldest.started_at + MAX_STATE_AGE <= context.now;
-            if !is_too_old && self.retained_bytes(context.copied_bytes, state_bytes) <= max_bytes {
+            if next.expires_at > now
+                && self.retained_bytes(context.copied_bytes, state_bytes) <= max_bytes
+            {
                 return;
             }
             let scan =

@@ -55,8 +55,8 @@ impl Client {
     /// Reads all pages of a scan. The pages reflect the state at a single index, regardless of
     /// concurrent writes. The scan's limit applies to all pages together.
     ///
-    /// The node retains that state while the scan runs, but not forever: a client that reads too
-    /// slowly gets a [`ScanInterruptedError`] with the position at which to resume. Each page
+    /// The node retains that state for as long as the client keeps reading. If the client stalls, or
+    /// the node fails or needs the memory, the scan ends with a [`ScanInterruptedError`]. Each page
     /// arrives within [`Options::timeout`](crate::Options).
     ///
     /// ```

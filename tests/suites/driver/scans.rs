@@ -133,6 +133,25 @@ fn no_pages_are_produced_for_a_client_that_does_not_read_them() {
 }
 
 #[test]
+fn scan_keeps_its_state_for_as_long_as_it_makes_progress() {
+    let mut cluster = cluster_with_keys(3000);
+    cluster.stalled_clients.insert(SLOW_CLIENT);
+    let scan_id = cluster.send_as(SLOW_CLIENT, 1, 0, scan_request(&Scan::ALL));
+    cluster.run_ms(20);
+    assert_eq!(cluster.write(1, "k99999", "later"), "done");
+    let mut elapsed = Duration::ZERO;
+    while !scan_progress(&cluster, scan_id).is_complete {
+        let pause = Duration::from_secs(25);
+        (cluster.now, elapsed) = (cluster.now + pause, elapsed + pause);
+        cluster.resume_client(SLOW_CLIENT);
+        cluster.stalled_clients.insert(SLOW_CLIENT);
+        cluster.step();
+    }
+    assert!(elapsed > Duration::from_secs(100), "the scan took only {elapsed:?}");
+    assert_eq!(scan_progress(&cluster, scan_id).keys.len(), 3000);
+}
+
+#[test]
 fn expired_scan_reports_the_key_to_resume_from() {
     let mut cluster = cluster_with_keys(1000);
     cluster.stalled_clients.insert(CLIENT);
