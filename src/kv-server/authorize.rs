@@ -5,7 +5,7 @@ use bytes::Bytes;
 use raft_commands::etcd::messages::{RangeRequest, TxnRequest};
 use raft_commands::etcd::{self, lease_session_name, to_key_range};
 use raft_commands::redis::link::LinkUpdate;
-use raft_commands::redis::typed_scan::{ScanDetail, TypedScan};
+use raft_commands::redis::typed_scan::TypedScan;
 use raft_server::driver::{AuthorizeError, Denial, Requester};
 use raft_state::kv::{
     AccessRight, Action, Command, Comparand, Condition, Inspection, KeyRange, Lookup, Operation,
@@ -209,7 +209,7 @@ pub(super) fn reads_all_keys(query: &[u8]) -> bool {
     }
     if TypedScan::matches_tag(query) {
         return TypedScan::decode(query).is_ok_and(|TypedScan { scan, detail, .. }| {
-            let keys_only = scan.keys_only && detail != ScanDetail::Full;
+            let keys_only = scan.keys_only && !detail.has_all_elements();
             scans_all(&Scan { keys_only, ..scan })
         });
     }

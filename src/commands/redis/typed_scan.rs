@@ -9,9 +9,11 @@
 //! [`ResumePosition`] records how many elements of that key were already sent.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use raft_model::{ByteReader, DecodeError, Index, PutBytes};
+use raft_model::{ByteReader, DecodeError, Index, LogTime, PutBytes};
 use raft_state::kv::live_view::HIDDEN_SKIP_LIMIT;
-use raft_state::kv::{Item, MAX_KEY_BYTES, Map, MapKind, Query, Scan, State, Store, TypedValue};
+use raft_state::kv::{
+    Expiry, Item, MAX_KEY_BYTES, Map, MapKind, Query, Scan, State, Store, TypedValue,
+};
 use raft_state::machine::fields::{read_bounded_u8, reader_after_tag};
 
 use super::batch::{args_encoded_len, put_args, put_list, read_args};
@@ -30,6 +32,9 @@ const VALUE_TAG: u8 = 2;
 const CURSOR_TAG: u8 = 3;
 const COLLECTION_TAG: u8 = 4;
 
+/// Precedes each record of a key that expires, if the query asks for [`ScanDetail::WithExpiry`].
+const EXPIRY_TAG: u8 = 5;
+
 /// A large collection is split into records of at most this many elements and bytes; a single
 /// element may be longer. The limits are fixed, so the split doesn't depend on the page size.
 const MAX_RECORD_ELEMENTS: usize = 1000;
@@ -43,6 +48,18 @@ pub enum ScanDetail {
     Preview = 1,
     /// All elements, in as many records as necessary.
     Full = 2,
+    /// Like `Full`, and also each key's expiry. Nodes of 0.13 reject this as malformed.
+    WithExpiry = 3,
+}
+
+impl ScanDetail {
+    /// In the order of their encoding.
+    const ALL: [ScanDetail; 4] =
+        [ScanDetail::MetadataOnly, ScanDetail::Preview, ScanDetail::Full, ScanDetail::WithExpiry];
+
+    pub const fn has_all_elements(self) -> bool {
+        matches!(self, ScanDetail::Full | ScanDetail::WithExpiry)
+    }
 }
 
 /// The query. It must be sent as a scan request, since the response may have many pages.
@@ -79,6 +96,48 @@ pub struct TypedRecord {
     pub version: u64,
     pub mod_index: Index,
     pub content: RecordContent,
+    /// `None` if the key is permanent, or if the scan didn't ask for [`ScanDetail::WithExpiry`].
+    pub deadline: Option<KeyDeadline>,
+}
+
+/// When a key expires, as of the scanned state.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct KeyDeadline {
+    /// The end of the key's TTL, or of its session unless that is renewed. It is
+    /// [`KeyDeadline::ENDED`] if the key only awaits its deletion.
+    pub time: LogTime,
+    /// The session or etcd lease that the key is attached to.
+    pub session: Option<Bytes>,
+}
+
+impl KeyDeadline {
+    pub const ENDED: LogTime = LogTime(0);
+
+    fn of_key(key: &[u8], state: &State) -> Option<KeyDeadline> {
+        let (time, session) = match state.live_view().store.expiry(key) {
+            Expiry::Never => return None,
+            Expiry::At(time) => ((time > state.log_time()).then_some(time), None),
+            Expiry::WithSession(name) => {
+                let session = state.session(name).filter(|session| !session.is_closed());
+                let time = session.map(|it| it.active_at + state.effective_timeout(name, &it));
+                (time, Some(Bytes::copy_from_slice(name)))
+            }
+        };
+        Some(KeyDeadline { time: time.unwrap_or(KeyDeadline::ENDED), session })
+    }
+
+    fn encode(&self, out: &mut BytesMut) {
+        out.put_u8(EXPIRY_TAG);
+        out.put_u64_le(self.time.0);
+        out.put_long_bytes(self.session.as_deref().unwrap_or_default());
+    }
+
+    /// Decodes the fields after the tag.
+    fn decode(reader: &mut ByteReader<'_>, page: &Bytes) -> Result<KeyDeadline, DecodeError> {
+        let time = LogTime(reader.u64("expiry")?);
+        let session = Some(read_bytes(reader, page)?).filter(|name| !name.is_empty());
+        Ok(KeyDeadline { time, session })
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -121,9 +180,8 @@ impl<'a> TypedScan<'a> {
 
     pub fn decode(bytes: &'a [u8]) -> Result<TypedScan<'a>, DecodeError> {
         let mut reader = reader_after_tag(TYPED_SCAN_TAG, "query", bytes)?;
-        let detail = read_bounded_u8(ScanDetail::Full as u8, "detail", &mut reader)?;
-        let detail =
-            [ScanDetail::MetadataOnly, ScanDetail::Preview, ScanDetail::Full][usize::from(detail)];
+        let detail = read_bounded_u8(ScanDetail::WithExpiry as u8, "detail", &mut reader)?;
+        let detail = ScanDetail::ALL[usize::from(detail)];
         let resume = ResumePosition {
             key: reader.long_bytes("key", MAX_KEY_BYTES)?.to_vec(),
             mod_index: Index(reader.u64("modification index")?),
@@ -149,7 +207,6 @@ impl<'a> TypedScan<'a> {
         let target_len = out.len() + scan.max_bytes.clamp(1, max_bytes) as usize;
         let mut previous_key = scan.to;
         let mut expired_count = 0;
-        let store = state.live_view().store;
         for (key, item) in state.live_view().scan_iter(&scan) {
             // If the page ends here, the next one must begin with this key. The cursor of a backward scan is
             // an exclusive upper bound, so there it is the key that was visited before this one.
@@ -165,8 +222,7 @@ impl<'a> TypedScan<'a> {
                     continue;
                 }
             };
-            let map = find_collection(store, key, item);
-            let is_finished = self.put_key_records(key, item, map, target_len, out);
+            let is_finished = self.put_key_records(key, item, state, target_len, out);
             if !is_finished {
                 return self.end_page(cursor, out);
             }
@@ -184,15 +240,21 @@ impl<'a> TypedScan<'a> {
         &mut self,
         key: &[u8],
         item: Item<'_>,
-        map: Option<Map<'_>>,
+        state: &State,
         target_len: usize,
         out: &mut BytesMut,
     ) -> bool {
+        let map = find_collection(state.live_view().store, key, item);
+        let has_expiry = self.detail == ScanDetail::WithExpiry;
+        let deadline = if has_expiry { KeyDeadline::of_key(key, state) } else { None };
         let is_resumed = self.resume.key == key && self.resume.mod_index == item.mod_index;
         if !is_resumed {
             self.resume.offset = 0;
         }
         while self.scan.limit > 0 && out.len() < target_len {
+            if let Some(deadline) = &deadline {
+                deadline.encode(out);
+            }
             let Some(next_offset) = self.put_record(key, item, map, out) else {
                 self.resume.offset = 0;
                 return true;
@@ -240,7 +302,7 @@ impl<'a> TypedScan<'a> {
                 let (first_elements, _) = take_record(elements::iter_data(map));
                 (first_elements, false)
             }
-            ScanDetail::Full => {
+            ScanDetail::Full | ScanDetail::WithExpiry => {
                 take_record(elements::iter_from(map, offset.try_into().unwrap_or(usize::MAX)))
             }
         };
@@ -287,9 +349,19 @@ impl TypedPage {
         let mut reader = reader_after_tag(TYPED_PAGE_TAG, "answer", page)?;
         let mut records = Vec::new();
         let cursor = loop {
-            match read_bounded_u8(COLLECTION_TAG, "what follows", &mut reader)? {
+            match read_bounded_u8(EXPIRY_TAG, "what follows", &mut reader)? {
                 END_TAG => break None,
                 CURSOR_TAG => break Some(reader.long_bytes("cursor", MAX_KEY_BYTES)?.to_vec()),
+                EXPIRY_TAG => {
+                    let deadline = Some(KeyDeadline::decode(&mut reader, page)?);
+                    let record = match reader.u8("record")? {
+                        tag @ (LENGTH_TAG | VALUE_TAG | COLLECTION_TAG) => {
+                            TypedRecord::decode(tag, &mut reader, page)?
+                        }
+                        tag => return Err(reader.invalid("record", 1, tag.into())),
+                    };
+                    records.push(TypedRecord { deadline, ..record });
+                }
                 tag => records.push(TypedRecord::decode(tag, &mut reader, page)?),
             }
         };
@@ -319,7 +391,7 @@ impl TypedRecord {
                 elements: read_list(reader, |reader| read_args(reader, page))?,
             }),
         };
-        Ok(TypedRecord { key, version, mod_index, content })
+        Ok(TypedRecord { key, version, mod_index, content, deadline: None })
     }
 
     pub const fn collection(&self) -> Option<&CollectionChunk> {

@@ -228,7 +228,7 @@ fn assert_export_round_trips(machine: &Machine) {
     let collections = |machine| {
         let full_scan = TypedScan {
             scan: Scan::ALL,
-            detail: ScanDetail::Full,
+            detail: ScanDetail::WithExpiry,
             resume: ResumePosition::default(),
         };
         scan_records(machine, full_scan.encode()).into_iter().filter_map(|record| {
