@@ -59,7 +59,19 @@ pub(crate) fn read_transcript(version_dir: &Path, name: &str) -> BTreeMap<String
 fn ctl_output(cluster: &Cluster, command: &str) -> String {
     let output = cluster.try_ctl(command);
     assert!(!output.stdout.is_empty(), "raft-ctl {command}: {output:?}");
-    output.stdout.trim_end().to_owned()
+    let text = output.stdout.trim_end();
+    if command == "export" { without_expiry(text) } else { text.to_owned() }
+}
+
+/// Removes the fields of an export that earlier versions didn't print by default.
+fn without_expiry(export: &str) -> String {
+    let strip = |line: &str| match line.split_once("\"expires_at_ms\":") {
+        Some((start, rest)) => {
+            start.to_owned() + &rest[rest.find("\"version\":").expect("a key has a version")..]
+        }
+        None => line.to_owned(),
+    };
+    export.lines().map(strip).collect::<Vec<_>>().join("\n")
 }
 
 /// Masks the JSON fields that depend on time, and removes those that later versions added.

@@ -1,8 +1,9 @@
-//! A temporary file for a downloaded snapshot.
+//! A temporary file for a downloaded snapshot, or for the pages of a scan.
 
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::{env, process};
 
@@ -30,6 +31,16 @@ impl SpoolFile {
         self.file.write_all(bytes).map_err(|error| write_error(&self.directory, &error))
     }
 
+    pub(crate) fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), CliError> {
+        self.file.write_all_at(bytes, offset).map_err(|error| write_error(&self.directory, &error))
+    }
+
+    pub(crate) fn read_at(&self, offset: u64, len: usize) -> Result<Vec<u8>, CliError> {
+        let mut bytes = vec![0; len];
+        let result = self.file.read_exact_at(&mut bytes, offset);
+        result.map(|()| bytes).map_err(|error| CliError::file_io(&self.directory, "read", &error))
+    }
+
     /// A path through which this process and its children can open the file.
     pub(crate) fn path(&self) -> PathBuf {
         format!("/proc/{}/fd/{}", process::id(), self.file.as_raw_fd()).into()
@@ -38,5 +49,5 @@ impl SpoolFile {
 
 fn write_error(directory: &Path, error: &io::Error) -> CliError {
     CliError::file_io(directory, "written to", error)
-        .hint("set TMPDIR to a directory with enough free space for a snapshot")
+        .hint("set TMPDIR to a directory with enough free space")
 }

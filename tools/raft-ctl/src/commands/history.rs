@@ -4,6 +4,7 @@ use raft_client::{KeyChange, KeyHistory, Value, ValueAt};
 use raft_ctl_args::HistoryArgs;
 use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::commands::kv_format;
+use raft_ctl_core::commands::scanner::future_entry_error;
 use raft_ctl_core::commands::watch::{EMPTY_VALUE_NOTE, EventObject};
 use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
@@ -120,15 +121,10 @@ pub(super) fn value_at(
             let message =
                 format!("{key} is no longer known as of entry {index}, only from entry {since} on");
             Err(CliError::new(ErrorCode::ChangesGone, message)
-                .hint("a backup may have the value; a larger RecentBytes keeps more changes"))
+                .hint("`raft-ctl scan --at` or a backup may have the value"))
         }
         // `ValueAt::Future`; the enum is non-exhaustive.
-        _ => {
-            let last_index = response.read_index;
-            let message =
-                format!("entry {index} isn't there yet: the log ends with entry {last_index}");
-            Err(CliError::new(ErrorCode::NotFound, message))
-        }
+        _ => Err(future_entry_error(index, response.read_index)),
     }
 }
 

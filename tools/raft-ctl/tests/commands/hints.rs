@@ -4,8 +4,6 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-use raft_test_cluster::fake::{FakeNode, Reaction};
-
 use crate::support::{raft_ctl, terminal_output};
 
 /// A shell would split this name, and expand its parts.
@@ -62,13 +60,4 @@ fn dry_run_suggests_only_a_dry_run() {
     let [config, _] = init_tls(&parent);
     let output = raft_ctl(&["-c", &config, "--dry-run", "tls", "revoke", "node-1"], b"");
     output.expect_stdout(" --dry-run tls renew node-1`");
-}
-
-#[test]
-fn failed_export_quotes_the_key_to_continue_with() {
-    let node = FakeNode::start(|_| Reaction::Disconnect);
-    let endpoint = format!("127.0.0.1:{}", node.port());
-    let args = ["-e", &endpoint, "-t", "200ms", "export", "--from", AWKWARD_NAME];
-    let stderr = raft_ctl(&args, b"").stderr;
-    assert_eq!(shell_words(hinted_command(&stderr, "--from")), ["--from", AWKWARD_NAME]);
 }

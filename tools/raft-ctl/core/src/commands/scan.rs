@@ -5,10 +5,12 @@ use std::os::unix::ffi::OsStrExt;
 
 use raft_commands::redis::typed_scan::{RecordContent, ScanDetail, TypedRecord};
 use raft_ctl_args::{KeyRangeArgs, ScanArgs};
+use raft_model::Index;
 use raft_state::kv::{MAX_KEY_BYTES, Scan};
 use serde::Serialize;
 
 use super::collections::{self, CollectionObject};
+use super::export::ExportedExpiry;
 use super::kv_format;
 use super::scanner::KeyScanner;
 use crate::codes::ErrorCode;
@@ -75,19 +77,16 @@ impl RecordObject<'_> {
     }
 
     /// Builds the object for `export`, which contains everything that `import` needs.
-    pub fn for_export(record: &TypedRecord, expires_at_ms: Option<i64>) -> RecordObject<'_> {
+    pub fn for_export(record: &TypedRecord, expiry: ExportedExpiry) -> RecordObject<'_> {
         let chunk = record.collection();
         RecordObject {
             collection: chunk.map(CollectionObject::with_elements),
             offset: chunk.map(|chunk| chunk.offset),
             more: chunk.map(|chunk| chunk.has_more),
-            expires_at_ms,
+            expires_at_ms: expiry.expires_at_ms,
+            etcd_lease: expiry.lease.map(|id| format!("{id:016x}")),
             ..RecordObject::new(record)
         }
-    }
-
-    pub(super) fn with_lease(self, lease: Option<i64>) -> Self {
-        RecordObject { etcd_lease: lease.map(|id| format!("{id:016x}")), ..self }
     }
 }
 
@@ -95,6 +94,7 @@ pub fn run(args: &ScanArgs, context: &Context, out: &mut Output) -> Result<Exit,
     let scan = Scan { keys_only: args.keys_only, ..scan_from_args(&args.keys)? };
     let mut scanner = KeyScanner::new(context, scan, ScanDetail::MetadataOnly);
     scanner.limit = args.limit.unwrap_or(u64::MAX);
+    scanner.at = args.at.map(Index);
     let width = kv_format::line_width(args.full, out);
     scanner.for_each_page(|page, _| {
         for record in &page.answer.records {
@@ -107,9 +107,7 @@ pub fn run(args: &ScanArgs, context: &Context, out: &mut Output) -> Result<Exit,
     if out.is_json() {
         let keys = scanner.keys_read;
         let cursor = cursor.map(Blob);
-        // After a failover, the pages have different read indexes. A watch that starts from the
-        // lowest one may repeat changes, but misses none.
-        let read_index = scanner.lowest_read_index().0;
+        let read_index = scanner.read_index.0;
         out.print_json(&ScanTrailer {
             v: JSON_VERSION,
             end: true,
@@ -156,7 +154,7 @@ pub(super) fn print_record(
 }
 
 /// Formats a key as arguments that can be pasted into a POSIX shell or into `raft-ctl shell`.
-pub fn format_key_argument(key: &[u8], context: &Context) -> String {
+fn format_key_argument(key: &[u8], context: &Context) -> String {
     let escaped = output::escape_bytes(key);
     let quoted = output::shell_quote(escaped.as_bytes());
     let needs_escaped_flag = escaped.as_bytes() != key && !context.global.escaped;

@@ -1,57 +1,49 @@
-//! Scans keys in order, with their types, and resumes after node failures.
+//! Scans keys in order, with their types. All pages of a scan show the state after one log entry. If
+//! the node can't keep that state, the scan fails, because a scan that went on with a later state
+//! could miss a key that was renamed in between.
 //!
-//! One request returns many pages, all as of the same log entry. If the node fails partway, a new
-//! request resumes on another node, as of a later entry.
-//!
-//! A large collection arrives as several records, called *chunks*. The new request resumes after
-//! the last received chunk. If the collection has changed in the meantime, the node sends it again
-//! from the start, which is called a *restart*.
+//! A node streams its current state. An earlier state is rebuilt here, from a snapshot and the log.
 
-use raft_client::ReadResponse;
-use raft_commands::redis::typed_scan::{
-    ResumePosition, ScanDetail, TypedPage, TypedRecord, TypedScan,
-};
+use std::fmt::Display;
+use std::time::Instant;
+
+use bytes::{Bytes, BytesMut};
+use raft_client::{Client, ReadResponse};
+use raft_commands::redis::typed_scan::{ResumePosition, ScanDetail, TypedPage, TypedScan};
 use raft_model::Index;
-use raft_state::kv::Scan;
+use raft_state::kv::{Scan, State};
 
+use super::log::past_state::rebuild_state;
+use super::read_ahead::read_ahead;
 use crate::codes::ErrorCode;
 use crate::context::Context;
-use crate::diagnose;
 use crate::error::CliError;
 use crate::staleness::{Staleness, StalenessMeter};
-use crate::{input, output};
+use crate::{diagnose, input};
 
-/// The maximum number of times that a collection is restarted because it changed during an
-/// interruption.
-const MAX_RESTARTS: u32 = 3;
+const LOCAL_PAGE_BYTES: u32 = 1 << 20;
 
-/// The lowest and highest read index of all pages. They differ only if the scan was resumed.
-#[derive(Clone, Copy)]
-struct ReadIndexRange {
-    lowest: Index,
-    highest: Index,
-}
+/// Receives a page, and the number of keys read so far. Its `log_time` is that of the first page's
+/// arrival, even if the state is an earlier one.
+type PageHandler<'a> = dyn FnMut(&ReadResponse<TypedPage>, u64) -> Result<(), CliError> + 'a;
 
-/// A resumable scan and its position.
+/// A scan and its position.
 pub struct KeyScanner<'a> {
     context: &'a Context,
-    pub scan: Scan<'a>,
+    scan: Scan<'a>,
     detail: ScanDetail,
     /// The maximum number of keys to read.
     pub limit: u64,
+    /// The entry after which the keys are read, if not the latest.
+    pub at: Option<Index>,
     /// The key at which the next page starts, or `None` after the last page. In a reverse scan, the
     /// next page starts below this key.
     pub cursor: Option<Vec<u8>>,
-    /// The position within a collection. It is set while more chunks of the last record's
-    /// collection are expected.
-    resume_position: Option<ResumePosition>,
-    /// The number of restarts of the current collection. A record with a different key resets it.
-    restart_count: u32,
     /// How many keys were read completely.
     pub keys_read: u64,
-    /// `None` before the first page.
-    read_indexes: Option<ReadIndexRange>,
-    /// That of the stalest page, if the scan is stale.
+    /// The entry whose state the pages show, or 0 before the first page.
+    pub read_index: Index,
+    /// Set if the scan is stale.
     pub staleness: Option<Staleness>,
 }
 
@@ -62,106 +54,159 @@ impl<'a> KeyScanner<'a> {
             scan,
             detail,
             limit: u64::MAX,
+            at: None,
             cursor: Some(scan.cursor().to_vec()),
-            resume_position: None,
-            restart_count: 0,
             keys_read: 0,
-            read_indexes: None,
+            read_index: Index::ZERO,
             staleness: None,
         }
     }
 
-    /// Passes every page to `on_page`, with the number of keys read so far.
+    /// Passes every page to `on_page`, with the number of keys read so far. `on_page` may take any
+    /// amount of time.
     pub fn for_each_page(
         &mut self,
         mut on_page: impl FnMut(&ReadResponse<TypedPage>, u64) -> Result<(), CliError>,
     ) -> Result<(), CliError> {
-        let mut client = self.context.client();
-        // Each iteration sends one request.
-        while self.keys_read < self.limit {
-            let Some(cursor) = self.cursor.clone() else { break };
-            let limit = u32::try_from(self.limit - self.keys_read).unwrap_or(u32::MAX);
-            let scan = Scan { limit, ..self.scan.next_page(&cursor) };
-            let meter = StalenessMeter::start(&mut client)
-                .map_err(|error| diagnose::to_cli_error(&error, self.context))?;
-            let resume = self.resume_position.clone().unwrap_or_default();
-            let query = TypedScan { scan, detail: self.detail, resume }.encode();
-            let pages = client
-                .encoded_pages(query, TypedPage::decode)
-                .map_err(|error| diagnose::to_cli_error(&error, self.context))?;
-            for (pages_read, page) in pages.enumerate() {
-                // Retry only after progress, or this loop might never end.
-                let is_making_progress = pages_read > 0 && self.restart_count < MAX_RESTARTS;
-                let page = match page {
-                    Ok(page) => page,
-                    // The next request resumes at the cursor.
-                    Err(_) if is_making_progress => break,
-                    Err(reason) => return Err(incomplete_scan_error(&reason.to_string())),
-                };
-                for record in &page.answer.records {
-                    self.advance_past(record);
-                }
-                self.record_read_index(page.read_index);
-                self.staleness = meter.measure(&page).map(|page| page.max_with(self.staleness));
-                on_page(&page, self.keys_read)?;
-                // Advance the cursor last, so that it still points to this page if `on_page` fails.
-                self.cursor = page.answer.cursor;
-            }
+        self.scan.limit = u32::try_from(self.limit).unwrap_or(u32::MAX);
+        self.read_state(&mut on_page)?;
+        if self.cursor.is_some() && self.keys_read < self.limit {
+            return Err(lost_state_error("the node sent no further page"));
         }
         Ok(())
     }
 
-    /// Updates `restart_count` and `resume_position`, and counts the key if this is its last
-    /// record.
-    fn advance_past(&mut self, record: &TypedRecord) {
-        let continues_key =
-            self.resume_position.as_ref().is_some_and(|resume| resume.key == record.key);
-        let is_first_chunk = record.collection().is_some_and(|chunk| chunk.offset == 0);
-        if !continues_key {
-            self.restart_count = 0;
-        } else if is_first_chunk {
-            self.restart_count += 1;
+    fn read_state(&mut self, on_page: &mut PageHandler<'_>) -> Result<(), CliError> {
+        if self.at.is_some() {
+            return self.read_rebuilt_state(on_page);
         }
-        self.resume_position = record.resume_position();
-        if self.resume_position.is_none() {
-            self.keys_read += 1;
+        match self.read_current_state(on_page) {
+            // The node is too old to send expiry times with the keys.
+            Err(error)
+                if error.code() == ErrorCode::BadRequest
+                    && self.detail == ScanDetail::WithExpiry =>
+            {
+                self.read_rebuilt_state(on_page).map_err(|error| {
+                    error.detail(
+                        "the node runs 0.13, so its keys and TTLs are read from a snapshot and the \
+                         log; upgrade the nodes to avoid that",
+                    )
+                })
+            }
+            result => result,
         }
     }
 
-    fn record_read_index(&mut self, index: Index) {
-        let range =
-            self.read_indexes.get_or_insert(ReadIndexRange { lowest: index, highest: index });
-        range.lowest = range.lowest.min(index);
-        range.highest = range.highest.max(index);
+    fn read_current_state(&mut self, on_page: &mut PageHandler<'_>) -> Result<(), CliError> {
+        let mut client = self.context.client();
+        let (first, remaining) = self.open(&mut client, encode_query(self.scan, self.detail))?;
+        let page = decode_page(&first, &first.answer)?;
+        if page.answer.cursor.is_none() {
+            return self.deliver(&page, on_page);
+        }
+        // `on_page` may already block on the first page.
+        let pages = std::iter::once(Ok(first.answer.clone())).chain(remaining);
+        read_ahead(pages, |bytes| self.deliver(&decode_page(&first, &bytes)?, on_page))
     }
 
-    /// The lowest read index of any page, or 0 before the first page.
-    pub(super) fn lowest_read_index(&self) -> Index {
-        self.read_indexes.map_or(Index::ZERO, |indexes| indexes.lowest)
+    fn read_rebuilt_state(&mut self, on_page: &mut PageHandler<'_>) -> Result<(), CliError> {
+        // A read of one key checks the permission, and returns the cluster's index and time.
+        let probe = Scan { limit: 1, keys_only: true, ..self.scan };
+        let query = encode_query(probe, ScanDetail::MetadataOnly);
+        let first = self.open(&mut self.context.client(), query)?.0;
+        let mut page = decode_page(&first, &first.answer)?;
+        let (last_index, probed_at) = (page.read_index, Instant::now());
+        if let Some(index) = self.at {
+            if index > last_index {
+                return Err(future_entry_error(index, last_index));
+            }
+            (page.read_index, self.staleness) = (index, None);
+        }
+        let machine = rebuild_state(page.read_index, self.context)?;
+        page.log_time = page.log_time + probed_at.elapsed();
+        local_pages(&machine, self.scan, self.detail).try_for_each(|answer| {
+            page.answer = answer;
+            self.deliver(&page, on_page)
+        })
     }
 
-    /// Explains a surprising result: no keys for a pattern, or keys as of different entries.
+    /// Sends a query. Returns its first reply, and the remaining pages.
+    fn open<'c>(
+        &mut self,
+        client: &'c mut Client,
+        query: Vec<u8>,
+    ) -> Result<
+        (ReadResponse<Bytes>, impl Iterator<Item = Result<Bytes, CliError>> + Send + use<'c>),
+        CliError,
+    > {
+        let to_cli_error = |error| diagnose::to_cli_error(&error, self.context);
+        let meter = StalenessMeter::start(client).map_err(to_cli_error)?;
+        let pages = client.encoded_pages(query, |bytes| Ok(bytes.clone())).map_err(to_cli_error)?;
+        let mut pages = pages.map(|page| page.map_err(lost_state_error));
+        let first = pages.next().expect("a scan begins with a page or an error")?;
+        self.staleness = meter.measure(&first);
+        Ok((first, pages.map(|page| Ok(page?.answer))))
+    }
+
+    fn deliver(
+        &mut self,
+        page: &ReadResponse<TypedPage>,
+        on_page: &mut PageHandler<'_>,
+    ) -> Result<(), CliError> {
+        let records = page.answer.records.iter();
+        self.keys_read +=
+            records.filter(|record| record.resume_position().is_none()).count() as u64;
+        self.read_index = page.read_index;
+        self.cursor.clone_from(&page.answer.cursor);
+        on_page(page, self.keys_read)
+    }
+
+    /// Explains an empty result, if the prefix looks like a pattern.
     pub fn print_notes(&self) {
         if self.keys_read == 0 {
             input::warn_if_pattern(self.scan.prefix);
         }
-        let Some(ReadIndexRange { lowest, highest }) = self.read_indexes else { return };
-        if lowest == highest {
-            return;
-        }
-        let lowest = output::format_count(lowest.0);
-        let highest = output::format_count(highest.0);
-        // A node disconnects a client that doesn't read, which looks the same as a failure.
-        output::print_note(&format!(
-            "note: the scan had to be resumed, as happens when its output is read too slowly, it \
-             takes too long, or a node stops. So the keys were read between entries {lowest} and \
-             {highest}, not at one moment: of a key that was changed meanwhile, you may see the old \
-             or the new value"
-        ));
     }
 }
 
-fn incomplete_scan_error(reason: &str) -> CliError {
+/// Decodes a page. All replies of a scan have the index and times of the first.
+fn decode_page(
+    first: &ReadResponse<Bytes>,
+    page: &Bytes,
+) -> Result<ReadResponse<TypedPage>, CliError> {
+    let ReadResponse { read_index, log_time, heard_ago, .. } = *first;
+    let answer = TypedPage::decode(page).map_err(lost_state_error)?;
+    Ok(ReadResponse { read_index, log_time, heard_ago, answer })
+}
+
+fn encode_query(scan: Scan<'_>, detail: ScanDetail) -> Vec<u8> {
+    TypedScan { scan, detail, resume: ResumePosition::default() }.encode()
+}
+
+/// The pages of a scan of a state in this process.
+pub(super) fn local_pages<'a>(
+    state: &'a State,
+    scan: Scan<'_>,
+    detail: ScanDetail,
+) -> impl Iterator<Item = TypedPage> + use<'a> {
+    let mut next_query = Some(encode_query(scan, detail));
+    std::iter::from_fn(move || {
+        let query = next_query.take()?;
+        let scan = TypedScan::decode(&query).expect("the query was just encoded");
+        let mut page = BytesMut::new();
+        next_query = scan.put_page(state, LOCAL_PAGE_BYTES, &mut page);
+        Some(TypedPage::decode(&page.freeze()).expect("the page was just encoded"))
+    })
+}
+
+/// The error for `--at` with an entry after the last committed one.
+pub fn future_entry_error(index: Index, last_index: Index) -> CliError {
+    let message = format!("entry {index} isn't there yet: the log ends with entry {last_index}");
+    CliError::new(ErrorCode::NotFound, message)
+}
+
+fn lost_state_error(reason: impl Display) -> CliError {
     CliError::new(ErrorCode::TimedOut, format!("the scan ended before its last page: {reason}"))
-        .hint("try again, or see `raft-ctl status`")
+        .detail("the remaining keys can't be read from the same state, so the result is incomplete")
+        .hint("run the command again; `raft-ctl status` shows whether a node has failed")
 }

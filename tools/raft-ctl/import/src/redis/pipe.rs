@@ -56,13 +56,6 @@ impl PipeEncoder {
         mem::take(&mut self.out)
     }
 
-    /// Returns the commands that delete a partially written collection.
-    pub(crate) fn encode_delete(&mut self, key: &Bytes) -> Vec<u8> {
-        let (_, name) = self.select_database_for(key);
-        self.push_command(&[b"DEL", &name]);
-        mem::take(&mut self.out)
-    }
-
     fn push_command(&mut self, args: &[&[u8]]) {
         encode_command(args, &mut self.out);
     }

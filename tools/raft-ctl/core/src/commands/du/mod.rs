@@ -72,7 +72,7 @@ pub fn run(args: &DuArgs, context: &Context, out: &mut Output) -> Result<Exit, C
             bytes: total.bytes,
             prefixes: prefixes.collect(),
             others: OmittedJson { prefixes: report.omitted_prefix_count, keys: key_count, bytes },
-            read_index: scanner.lowest_read_index().0,
+            read_index: scanner.read_index.0,
             staleness: scanner.staleness,
         })?;
     } else {

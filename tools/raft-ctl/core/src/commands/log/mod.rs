@@ -7,6 +7,7 @@ mod files;
 mod lag;
 mod listing;
 mod ls;
+pub(super) mod past_state;
 mod remote;
 mod replay_state;
 mod show;

@@ -1,0 +1,7 @@
+//! What `export` and `backup export` share: the choice of keys, and the output.
+
+mod selector;
+mod writer;
+
+pub use selector::{ExportSelector, ExportedExpiry, ExportedState};
+pub use writer::ExportWriter;
