@@ -176,6 +176,8 @@ fn parse_with_env(args: &[OsString]) -> Result<ParsedArgs, clap::Error> {
         .map_err(|message| with_env.error(ErrorKind::InvalidValue, message))?;
     let (name, given) = selected_command(&cli_matches);
     let is_given = |id: &str| given.value_source(id) == Some(ValueSource::CommandLine);
+    crate::cluster_selection::check(&cli, is_given)
+        .map_err(|message| with_env.error(ErrorKind::ArgumentConflict, message))?;
     let warnings = ignored_options::warnings(&mut cli, &name, is_given);
     Ok(ParsedArgs { cli, warnings })
 }

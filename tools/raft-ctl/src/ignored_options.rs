@@ -124,7 +124,9 @@ fn global_options(cli: &mut Cli) -> Vec<(&'static str, IgnoreReason)> {
 
 fn command_traits(command: &Command, global: &GlobalArgs) -> CommandTraits {
     match command {
-        Command::Get(args) => CommandTraits { chooses_consistency: args.at.is_none(), ..ONLINE },
+        Command::Get(args) => {
+            CommandTraits { chooses_consistency: args.at.is_none() || args.prefix, ..ONLINE }
+        }
         Command::Ttl(args) if args.time.is_none() => READ,
         Command::Elect(args) if args.candidate.is_none() => READ,
         Command::Scan(_) | Command::Du(_) | Command::Ui(_) => READ,

@@ -6,6 +6,7 @@
 #![doc(hidden)]
 
 mod arguments;
+mod cluster_selection;
 mod commands;
 mod ignored_options;
 mod key_escapes;

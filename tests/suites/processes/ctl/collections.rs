@@ -3,8 +3,6 @@
 //! An export splits a large collection over several JSON lines, linked by `offset` and `more`.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read};
-use std::process::Stdio;
 
 use raft_commands::redis::{Batch, Call, Database};
 use raft_state::kv::FEATURE_LEVEL;
@@ -54,7 +52,7 @@ fn strip_versions(lines: &str) -> String {
 }
 
 pub(crate) fn export(cluster: &Cluster) -> String {
-    strip_versions(&cluster.ctl("export --timeout 50s"))
+    strip_versions(&cluster.ctl("export --no-ttl --timeout 50s"))
 }
 
 /// Returns the export lines of a list of `thousands * 1000` numbers, each padded to `width` digits.
@@ -162,34 +160,4 @@ fn import_rejects_incomplete_or_malformed_collections() {
     }
     import(&cluster, r#"{"key":"a","type":"list","elements":[]}"#).expect_code(0);
     assert_eq!(cluster.ctl("scan"), "\"b\" = \"\"\n");
-}
-
-#[test]
-#[ignore = "needs tools/test"]
-fn export_resumes_collection_after_failure_unless_it_changed() {
-    let mut cluster = start_single_node();
-    // The list is larger than the buffers between the node and this test.
-    let large_list = list_export("a", 300, 60);
-    import(&cluster, &large_list).expect_code(0);
-    for replacement in [None, Some(list_export("a", 1, 0))] {
-        let mut export = cluster.ctl_command("export --timeout 50s");
-        let mut export =
-            export.stdout(Stdio::piped()).spawn().expect("failed to start the process");
-        let mut output = BufReader::new(export.stdout.take().expect("the stream should be piped"));
-        let mut lines = String::new();
-        output.read_line(&mut lines).expect("failed to read the export");
-        cluster.node(1).kill();
-        cluster.start_node(1);
-        replacement.iter().for_each(|lines| drop(overwrite(&cluster, lines).expect_code(0)));
-        output.read_to_string(&mut lines).expect("failed to read the export");
-        assert!(export.wait().expect("failed to wait for the process").success());
-        let lines = strip_versions(&lines);
-        let Some(replacement) = replacement else {
-            assert!(lines == large_list, "the export differs from the import");
-            continue;
-        };
-        assert!(lines.ends_with(&replacement), "the export didn't restart the collection");
-        import(&cluster, &lines).expect_code(0);
-        assert_eq!(self::export(&cluster), replacement);
-    }
 }

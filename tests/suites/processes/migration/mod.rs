@@ -321,8 +321,8 @@ fn ttls_survive_export_and_import() {
     assert_contains(&cluster.ctl("import --from all"), &["without 1 expired", "no difference"]);
     cluster.ctl("ttl list 2h");
     cluster.ctl("ttl string 4h");
-    assert!(!cluster.ctl("export").contains("expires_at_ms"));
-    let exported = cluster.ctl("export --ttl");
+    assert!(!cluster.ctl("export --no-ttl").contains("expires_at_ms"));
+    let exported = cluster.ctl("export");
     assert_eq!(exported.matches("expires_at_ms").count(), 2, "{exported}");
     write_file(&cluster, "exported", &exported);
 

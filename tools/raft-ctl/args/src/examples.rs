@@ -86,7 +86,7 @@ pub const EXAMPLES: &[&str] = &[
     "backup log /mnt/archive --key greeting",
     "backup export /mnt/archive user: --until 5200",
     "backup verify /mnt/archive --since 2d",
-    "export user: --ttl",
+    "export user: --at 5200",
     "import keys.jsonl",
     "import --from redis://10.0.0.9:6379",
     "hash",

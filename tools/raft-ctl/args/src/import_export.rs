@@ -1,13 +1,13 @@
-//! The options of `import` and `export`.
+//! The options of `import`.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use clap::{ArgGroup, Args, ValueEnum};
+use clap::{ArgGroup, Args};
 use raft_state::kv::ExpiryPolicy;
 
-use super::{KeyRangeArgs, parse};
+use super::parse;
 
 #[derive(Args, Debug)]
 #[command(group = ArgGroup::new("input").args(["file", "from"]).required(true))]
@@ -87,22 +87,4 @@ impl ImportArgs {
             && self.prefix.is_none()
             && !(self.replace || self.skip_unsupported || self.compare)
     }
-}
-
-#[derive(Args, Debug)]
-pub struct ExportArgs {
-    #[command(flatten)]
-    pub keys: KeyRangeArgs,
-    /// Include TTLs: add expires_at_ms to the keys that expire
-    #[arg(long)]
-    pub ttl: bool,
-    /// json: lines for import; redis: commands for redis-cli --pipe, including TTLs
-    #[arg(long, value_name = "FORMAT", default_value = "json", hide_possible_values = true)]
-    pub format: ExportFormat,
-}
-
-#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ExportFormat {
-    Json,
-    Redis,
 }

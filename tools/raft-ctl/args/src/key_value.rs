@@ -180,6 +180,9 @@ pub struct KeyRangeArgs {
 pub struct ScanArgs {
     #[command(flatten)]
     pub keys: KeyRangeArgs,
+    /// Print the keys as of this log entry; exit code 1 if they are no longer retained
+    #[arg(long, value_name = "INDEX", value_parser = parse::entry_index)]
+    pub at: Option<u64>,
     /// Print at most this many keys
     #[arg(long, value_name = "N", value_parser = parse::count)]
     pub limit: Option<u64>,

@@ -15,6 +15,7 @@ mod entries;
 mod events;
 mod examples;
 mod explain;
+mod export;
 mod global;
 mod help;
 mod import_export;
@@ -50,9 +51,10 @@ pub use entries::{FilterArgs, ListingArgs, RestorePoint, unix_time_hint, warn_if
 pub use events::EventsArgs;
 pub use examples::{EXAMPLES, command_with_examples};
 pub use explain::ExplainArgs;
+pub use export::{ExportArgs, ExportFormat};
 pub use global::{Consistency, GlobalArgs, OutputFormat};
 pub use help::help_command;
-pub use import_export::{ExportArgs, ExportFormat, ImportArgs};
+pub use import_export::ImportArgs;
 pub use key_value::{
     CasArgs, DeleteArgs, GetArgs, HistoryArgs, IncrementArgs, KeyRangeArgs, PutArgs, ScanArgs,
     TtlArgs, TxnArgs,
@@ -160,8 +162,10 @@ pub enum Command {
     /// List keys in order
     ///
     /// Keys are sorted bytewise. All keys are read as of the same log entry, regardless of
-    /// concurrent writes. If a node failure makes this impossible, a note is printed to standard
-    /// error.
+    /// concurrent writes. If the node fails before the last key, so does the command.
+    ///
+    /// --at replays a node's snapshot and log. That needs the backup privilege, and as much memory
+    /// as the data uses on a node.
     #[command(aliases = ["ls", "list"])]
     Scan(ScanArgs),
     /// Show which prefixes take the most space
@@ -184,6 +188,9 @@ pub enum Command {
     /// TTLs. Every line takes effect exactly once, even across leader changes. Lines with the same
     /// key are applied in order.
     ///
+    /// Without --overwrite, no existing key changes. If some differ from the source, the others are
+    /// imported, and the exit code is 1.
+    ///
     /// The command also recognizes a dump.rdb and the output of `etcdctl get -w json` and
     /// `consul kv export`. These formats, and any source given with --from, are validated before
     /// anything is written, and compared with the cluster afterwards.
@@ -194,12 +201,14 @@ pub enum Command {
     /// Print all keys as JSON lines
     ///
     /// Prints one JSON object per line, sorted bytewise by key and all as of the same log entry. If
-    /// a node fails during the export, another node continues from a later state, and a note is
-    /// printed to standard error. A hash, list, set, sorted set or stream takes one line per 1,000
-    /// elements.
+    /// the node fails before the last key, so does the command, and its output ends with an
+    /// unfinished record. A hash, list, set, sorted set or stream takes one line per 1,000 elements.
     ///
-    /// Without --ttl, importing the output makes all keys permanent. PREFIX covers only Redis
-    /// database 0; for database 1, use --escaped '\xff1/PREFIX'.
+    /// Keys keep their expiry times and etcd leases. The keys of locks and elections are omitted.
+    /// PREFIX covers only Redis database 0; for database 1, use --escaped '\xff1/PREFIX'.
+    ///
+    /// --at replays a node's snapshot and log. That needs the backup privilege, and as much memory
+    /// as the data uses on a node.
     Export(ExportArgs),
     /// Open, list and close sessions
     ///

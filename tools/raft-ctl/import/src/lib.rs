@@ -41,7 +41,6 @@ mod streaming;
 mod worker;
 mod writer;
 
-pub(crate) use lookup::expiry_times;
 pub use migration::run;
 pub use open::{ImportInput, open};
 pub use streaming::{ImportInterruption, ImportReport, StopReason, check_lines, import_lines};

@@ -288,7 +288,8 @@ fn describe_json_error(text: &[u8], error: &serde_json::Error) -> String {
         return message.to_owned();
     }
     if error.is_eof() {
-        return "the object spans several lines: `jq -c .` writes one per line".to_owned();
+        return "the object is cut short, as in a failed export, or spans several lines: `jq -c .` \
+                writes one per line".to_owned();
     }
     let error_text = error.to_string();
     match error_text.rsplit_once(" at line 1 column ") {

@@ -20,10 +20,13 @@ pub(super) fn run_completions(args: &CompletionsArgs, out: &mut Output) -> Resul
     Ok(Exit::Success)
 }
 
-pub(super) fn run_man(args: &ManArgs, out: &mut Output) -> Result<Exit, CliError> {
+pub(super) fn run_man(args: &ManArgs, dry_run: bool, out: &mut Output) -> Result<Exit, CliError> {
     let mut command = raft_ctl_args::command_with_examples();
     command.build();
     match &args.dir {
+        Some(directory) if dry_run => {
+            out.print_line(format!("would write the pages to {}", directory.display()))?;
+        }
         Some(directory) => {
             fs::create_dir_all(directory)
                 .map_err(|error| CliError::file_io(directory, "made", &error))?;

@@ -1,5 +1,6 @@
 //! Dispatches a parsed command line to its subcommand.
 
+mod closed_pipe;
 mod descendants;
 mod events;
 mod explain;
@@ -49,6 +50,7 @@ pub(crate) fn run(
     client_cache: &ClientCache,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
+    out.on_closed_pipe(closed_pipe::reaction(&cli.command));
     // Only commands that use the nodes need a configuration.
     let context = || match Context::new(cli.global.clone()) {
         Ok(context) => Ok(client_cache.attach(context)),
@@ -107,6 +109,6 @@ pub(crate) fn run(
         Command::Tls(command) => tls::run(command, &cli.global, out),
         Command::Shell(args) => shell::run(args, &cli.global),
         Command::Completions(args) => generate::run_completions(args, out),
-        Command::Man(args) => generate::run_man(args, out),
+        Command::Man(args) => generate::run_man(args, cli.global.dry_run, out),
     }
 }

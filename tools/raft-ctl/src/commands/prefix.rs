@@ -22,12 +22,13 @@ fn single_prefix(keys: &[OsString]) -> Result<&OsString, CliError> {
 }
 
 pub(super) fn get(args: &GetArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    if args.raw || args.at.is_some() {
-        return Err(CliError::usage("--prefix can't be combined with --raw or --at"));
+    if args.raw {
+        return Err(CliError::usage("--prefix can't be combined with --raw"));
     }
     let prefix = single_prefix(&args.keys)?.clone();
     let keys = KeyRangeArgs { prefix, from: OsString::new(), to: OsString::new(), reverse: false };
-    scan::run(&ScanArgs { keys, limit: None, keys_only: false, full: args.full }, context, out)
+    let args = ScanArgs { keys, at: args.at, limit: None, keys_only: false, full: args.full };
+    scan::run(&args, context, out)
 }
 
 pub(super) fn delete(

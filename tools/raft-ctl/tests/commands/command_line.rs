@@ -178,8 +178,7 @@ fn prefix_option_reads_and_deletes_only_matching_keys() {
     cluster.run_with_input(&["import", "-"], lines.join("\n").as_bytes()).expect_code(0);
     assert_eq!(cluster.run_ok("get --prefix a/"), cluster.run_ok("scan a/"));
     cluster.run(&["del", "--prefix", ""]).expect_code(2);
-    for line in
-        ["del --prefix a b", "del --prefix a --client-id c --seq 1", "get --prefix a --at 1"]
+    for line in ["del --prefix a b", "del --prefix a --client-id c --seq 1", "get --prefix a --raw"]
     {
         cluster.run_line(line).expect_code(2);
     }

@@ -133,7 +133,7 @@ fn sessions_are_opened_listed_and_closed_and_report_outcomes() {
 fn session_open_prints_ttl_and_next_seq() {
     let cluster = FakeCluster::start(NodeBehavior::Healthy);
     assert_eq!(
-        cluster.run(&["session", "open", "my job", "--ttl", "5h"]).expect_code(0).stdout,
+        cluster.run(&["session", "open", "my job", "--ttl", "1h"]).expect_code(0).stdout,
         "open; use it with --client-id 'my job' and --seq 2, 3, ...\n\
          it expires after 1h without a write\n"
     );

@@ -1,7 +1,7 @@
 //! Tests of the key-value commands: their text and JSON output, and their exit codes (1 negative
 //! result, 2 usage error, 5 unknown outcome).
 
-use crate::support::{FakeCluster, NodeBehavior, raft_ctl, split_args};
+use crate::support::{FakeCluster, NodeBehavior, split_args};
 
 fn start_cluster() -> FakeCluster {
     FakeCluster::start(NodeBehavior::Healthy)
@@ -153,29 +153,13 @@ fn scan_paginates_and_ends_with_cursor() {
 }
 
 #[test]
-fn scan_resumed_on_lagging_node_reports_lower_read_index() {
-    let large_value = vec![b'v'; 600 << 10];
-    let start_with_data = |behavior| {
-        let cluster = FakeCluster::start(behavior);
-        for key in ["a", "b", "c"] {
-            cluster.run_with_input(&["put", key], &large_value).expect_code(0);
-        }
-        cluster
-    };
-    let behind = start_with_data(NodeBehavior::Healthy);
-    // The client picks its first node at random, so repeat until it has picked `ahead`.
-    loop {
-        // This node serves four puts and the first page of the scan, and then disconnects.
-        let ahead = start_with_data(NodeBehavior::DisconnectAfter(5));
-        ahead.run_ok("put later v");
-        let endpoints = format!("127.0.0.1:{},127.0.0.1:{}", ahead.port, behind.port);
-        let output = raft_ctl(&["-e", &endpoints, "scan", "--consistency", "stale", "--json"], b"");
-        let summary = output.stdout.lines().last().unwrap_or_default();
-        assert!(summary.contains("\"keys\":3,\"read_index\":3,"), "{summary} {}", output.stderr);
-        if ahead.request_count() > 4 {
-            break;
-        }
+fn scan_whose_pages_end_early_fails() {
+    // This node sends only the first page of a scan.
+    let cluster = start_cluster();
+    for key in ["a", "b"] {
+        cluster.run_with_input(&["put", key], &vec![b'v'; 600 << 10]).expect_code(0);
     }
+    assert!(!cluster.run_line("scan --json").expect_code(4).stdout.contains("\"end\":true"));
 }
 
 #[test]
@@ -314,7 +298,9 @@ fn import_counts_expired_lines_separately() {
     cluster.run_ok("put old v");
     let lines = br#"{"key":"old","value":"12345","expires_at_ms":1}
         {"key":"new","value":"12","expires_at_ms":4102444800000}"#;
-    let import = |option| cluster.run_with_input(&["import", "-", option], lines).expect_code(0);
+    let import = |option| {
+        cluster.run_with_input(&["import", "-", "--overwrite", option], lines).expect_code(0)
+    };
     import("--dry-run").expect_stdout("would import 1 line, 2 B of values, without 1 expired");
     import("--json")
         .expect_stdout(r#""lines":2,"imported":1,"expired":1,"value_bytes":2,"#)

@@ -3,19 +3,15 @@
 use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 
-use bytes::BytesMut;
-use raft_commands::redis::typed_scan::{
-    ResumePosition, ScanDetail, TypedPage, TypedRecord, TypedScan,
-};
+use raft_commands::redis::typed_scan::{ScanDetail, TypedRecord};
 use raft_state::kv::{LoadError, Loader, Machine, Scan, State};
 use raft_state::machine::custom;
 use raft_storage::{FileFormat, PayloadError, RealDisk, SnapshotFile};
 
 use crate::codes::ErrorCode;
+use crate::commands::scanner::local_pages;
 use crate::error::CliError;
 use crate::progress::Progress;
-
-const PAGE_BYTES: u32 = 1 << 20;
 
 /// Opens a snapshot file, reading only its header and footer.
 pub(super) fn open_snapshot(path: &Path) -> Result<SnapshotFile<RealDisk>, CliError> {
@@ -73,16 +69,8 @@ pub(in crate::commands) fn for_each_record(
     detail: ScanDetail,
     mut visit: impl FnMut(&TypedRecord) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
-    let mut next_query =
-        Some(TypedScan { scan, detail, resume: ResumePosition::default() }.encode());
-    while let Some(query) = next_query {
-        let scan = TypedScan::decode(&query).expect("the query was just encoded");
-        let mut page = BytesMut::new();
-        next_query = scan.put_page(state, PAGE_BYTES, &mut page);
-        let page = TypedPage::decode(&page.freeze()).expect("the page was just encoded");
-        page.records.iter().try_for_each(&mut visit)?;
-    }
-    Ok(())
+    local_pages(state, scan, detail)
+        .try_for_each(|page| page.records.iter().try_for_each(&mut visit))
 }
 
 pub(in crate::commands) fn custom_machine_error(machine_name: &str) -> CliError {

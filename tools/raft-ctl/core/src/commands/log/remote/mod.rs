@@ -108,6 +108,11 @@ impl RemoteLog {
         self.node.download(self.status.node.id, id)
     }
 
+    /// Reads at full speed from now on.
+    pub(super) const fn stop_pacing(&mut self) {
+        self.node.stop_pacing();
+    }
+
     /// Extends the view to the node's newest entries. After an error, the view is unchanged.
     pub(super) fn advance(&mut self) -> Result<Option<Discontinuity>, CliError> {
         self.node.stop_pacing();
