@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use raft_model::NodeId;
 use raft_model::log_target;
-use raft_ops::config::Config;
+use raft_ops::config::{Config, DEFAULT_NAME, LoadedConfig};
 use raft_wire::Consistency;
 
 use super::Endpoint;
@@ -20,8 +20,8 @@ pub struct Options {
     pub endpoints: Vec<Endpoint>,
     /// Whether to use only `endpoints`, even if they redirect to another node as the leader.
     pub fixed: bool,
-    /// The expected cluster name, or `None` for any. If the name differs, the client still writes
-    /// to the cluster, but logs a warning (`log` crate).
+    /// The expected cluster name, or `None` for any. The client rejects nodes with another name, as
+    /// [`HelloRejection::WRONG_NAME`](raft_wire::HelloRejection::WRONG_NAME).
     pub cluster: Option<String>,
     /// The maximum duration of a call, including connecting and all retries.
     pub timeout: Duration,
@@ -48,6 +48,8 @@ impl Options {
 
     /// Creates options for the nodes in a raft.ini. The options don't carry its `ClusterId`; pass
     /// that to [`ClientAuth::cluster_id`](super::ClientAuth::cluster_id).
+    ///
+    /// They expect its `Name` unless that is the default, which a `Config` can't tell from no name.
     #[must_use]
     pub fn from_config(config: &Config) -> Options {
         let endpoints = config
@@ -59,18 +61,19 @@ impl Options {
                 address: node.address(),
             })
             .collect();
-        Options { cluster: Some(config.cluster.name.clone()), ..Options::new(endpoints) }
+        let cluster = Some(config.cluster.name.clone()).filter(|name| name != DEFAULT_NAME);
+        Options { cluster, ..Options::new(endpoints) }
     }
 
-    /// Logs a warning if `name`, the name of the cluster being written to, isn't the expected one.
-    pub fn check_name(&self, name: &str) {
-        if let Some(expected) =
-            self.cluster.as_ref().filter(|configured| !name.is_empty() && *configured != name)
-        {
-            log::warn!(target: log_target::CLIENT,
-                "the cluster that is being changed is named {name:?}, not {expected:?} as configured"
-            );
+    /// Like [`Options::from_config`], but also expects the default name if it was set explicitly.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn from_loaded(loaded: &LoadedConfig) -> Options {
+        let mut options = Options::from_config(&loaded.config);
+        if loaded.is_set("Cluster", "Name") {
+            options.cluster = Some(loaded.config.cluster.name.clone());
         }
+        options
     }
 
     pub(super) fn find_endpoint(&self, node: NodeId) -> Option<&Endpoint> {

@@ -51,7 +51,13 @@ pub(crate) fn load_setup(path: &Path) -> Result<ClientSetup, ClientError> {
     let loaded =
         config::load(path, &Overrides::default(), std::env::vars_os()).map_err(invalid_setup)?;
     let auth = load_auth(&loaded)?.cluster_id(loaded.config.cluster.cluster_id);
-    Ok(Options::from_config(&loaded.config).with_auth(&auth))
+    let mut options = Options::from_loaded(&loaded);
+    // Clusters may share a CA, so the nodes' certificates must name even the default cluster.
+    let tls = loaded.tls();
+    if tls.mode == config::TlsMode::Require && tls.names == config::CertificateNames::default() {
+        options.cluster = Some(loaded.config.cluster.name.clone());
+    }
+    Ok(options.with_auth(&auth))
 }
 
 #[cfg(feature = "tls")]

@@ -352,7 +352,9 @@ fn client_setup(loaded: &LoadedConfig, auth: Option<ClientAuth>) -> Result<Clien
             .map_err(|error| error.to_string())?,
     };
     let auth = auth.cluster_id(loaded.config.cluster.cluster_id);
-    Ok(raft_client::Options::from_config(&loaded.config).with_auth(&auth))
+    let mut options = raft_client::Options::from_config(&loaded.config);
+    options.cluster = Some(loaded.config.cluster.name.clone());
+    Ok(options.with_auth(&auth))
 }
 
 /// Spawns the event loop thread, which records its exit in `progress`, even after a panic. The

@@ -5,12 +5,13 @@ use std::io::{self, Read, Write};
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
-use raft_model::{Boot, Epoch, HistoryId, LogId, LogTime, NodeId, StartNumber, Term};
+use raft_model::{Boot, Epoch, HistoryId, Index, LogId, LogTime, NodeId, StartNumber, Term};
 use raft_state::kv::{Command, FEATURE_LEVEL, Query};
 use raft_wire::{
     Authentication, ConnectionKind, Consistency, DecodedFrame, FillStopReason, FrameReader, Hello,
-    HelloReply, HelloTags, ObservedAddress, PROTOCOL_VERSIONS, PeerInfo, Recipient, Reply, Request,
-    RequestBody, VersionRange, WireError, encode_read, encode_write,
+    HelloRejection, HelloReply, HelloResult, HelloTags, ObservedAddress, PROTOCOL_VERSIONS,
+    PeerInfo, Recipient, Reply, Request, RequestBody, VersionRange, WireError, encode_read,
+    encode_write,
 };
 
 use crate::ClientAuth;
@@ -147,6 +148,8 @@ impl HandshakeOptions {
 pub struct Channel {
     reader: FrameReader,
     is_handshake_done: bool,
+    /// The expected cluster name, or an empty string if any is accepted.
+    cluster: String,
     pub(crate) output: BytesMut,
     /// A reusable buffer for encoding commands and queries.
     scratch: Vec<u8>,
@@ -201,7 +204,8 @@ impl Channel {
         tags.identity.history = handshake.auth.known_history_hash().map(to_history_id);
         handshake.build_hello(recipient, authentication).encode_with_tags(&tags, &mut output);
         let reader = FrameReader::outbound(ConnectionKind::Client);
-        Channel { reader, is_handshake_done: false, output, scratch: Vec::new() }
+        let cluster = handshake.cluster.clone();
+        Channel { reader, is_handshake_done: false, cluster, output, scratch: Vec::new() }
     }
 
     /// Whether the node has replied to the handshake.
@@ -304,9 +308,10 @@ impl Channel {
     /// If the received bytes violate the protocol. Nothing more can be read from the connection.
     pub fn next_event(&mut self) -> Result<Option<ChannelEvent>, WireError> {
         if !self.is_handshake_done {
-            let hello_reply = self.reader.read_hello_reply()?;
-            self.is_handshake_done = hello_reply.is_some();
-            return Ok(hello_reply.map(|hello_reply| ChannelEvent::Greeted(Box::new(hello_reply))));
+            let Some(mut hello_reply) = self.reader.read_hello_reply()? else { return Ok(None) };
+            self.is_handshake_done = true;
+            self.check_cluster_name(&mut hello_reply);
+            return Ok(Some(ChannelEvent::Greeted(Box::new(hello_reply))));
         }
         let Some(frame) = self.reader.next_frame()? else { return Ok(None) };
         Ok(match frame.decode()? {
@@ -315,6 +320,18 @@ impl Channel {
             // The reader accepts no other frames on a client's connection.
             _ => None,
         })
+    }
+
+    /// Turns the acceptance by a node of another cluster into a rejection. Nodes of 0.13 accept
+    /// any name from a client, and later ones the default name.
+    fn check_cluster_name(&self, reply: &mut HelloReply) {
+        let (actual, expected) = (&reply.party.cluster_name, &self.cluster);
+        let is_accepted = matches!(reply.verdict, HelloResult::Accepted { .. });
+        if is_accepted && !expected.is_empty() && actual != expected {
+            let text = format!("the name of this cluster is {actual:?}, not {expected:?}");
+            let (code, index) = (HelloRejection::WRONG_NAME, Index::ZERO);
+            reply.verdict = HelloResult::Refused { code, index, text };
+        }
     }
 }
 

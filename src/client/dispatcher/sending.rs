@@ -1,7 +1,6 @@
 //! Puts queued requests on the connection, as far as the node keeps up with them.
 
 use std::io::{Read, Write};
-use std::mem::take;
 
 use raft_model::Time;
 
@@ -33,13 +32,6 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
                 continue;
             };
             let connection = self.connection.as_mut().expect("the Sending state has a connection");
-            if let Some(node) =
-                connection.node.as_mut().filter(|_| request.tracker.request.has_effect())
-            {
-                // Before the first write, warn if the cluster isn't the expected one. Taking the
-                // name limits this to once per connection.
-                self.options.check_name(&take(&mut node.cluster_name));
-            }
             let node_timeout = request.tracker.node_timeout(now, attempt_timeout);
             request.tracker.request.write_request(
                 &mut connection.channel,

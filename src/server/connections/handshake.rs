@@ -18,6 +18,7 @@ use raft_model::{
     Boot, ClusterId, Configuration, Epoch, Index, LogId, Member, NodeId, SnapshotId, StartNumber,
     Term, Time,
 };
+use raft_ops::config::DEFAULT_NAME;
 use raft_wire::{
     Authentication, ConnectionKind, Hello, HelloRejection, HelloReply, HelloResult,
     PROTOCOL_VERSIONS, PeerInfo, PeerState, Recipient, VersionRange,
@@ -203,7 +204,14 @@ impl Handshaker {
         self.check_envelope(hello, local)?;
         match (hello.purpose, hello.party.member) {
             (ConnectionKind::Peer, Some(member)) => self.check_peer(member, &hello.party, local),
-            _ => check_client(&hello.party, local),
+            _ => {
+                let relation = check_client(&hello.party, local)?;
+                // The library of 0.13 sends the default name if its raft.ini has none.
+                if !["", DEFAULT_NAME].contains(&peer.cluster_name.as_str()) {
+                    self.check_name(peer)?;
+                }
+                Ok(relation)
+            }
         }
     }
 
@@ -318,13 +326,7 @@ impl Handshaker {
         peer: &PeerInfo,
         local: &LocalState<'_>,
     ) -> Result<PeerRelation, HandshakeError> {
-        if peer.cluster_name != self.local_node.cluster_name {
-            let message = format!(
-                "the name of this cluster is {:?}, not {:?}",
-                self.local_node.cluster_name, peer.cluster_name
-            );
-            return Err(reject(HelloRejection::WRONG_NAME, message));
-        }
+        self.check_name(peer)?;
         self.check_identity(member)?;
         self.check_cluster_level(peer, local)?;
         let relation = self.check_cluster(peer, local)?;
@@ -339,6 +341,17 @@ impl Handshaker {
         }
         self.check_start(member, peer, local)?;
         Ok(relation)
+    }
+
+    fn check_name(&self, peer: &PeerInfo) -> Result<(), HandshakeError> {
+        if peer.cluster_name != self.local_node.cluster_name {
+            let message = format!(
+                "the name of this cluster is {:?}, not {:?}",
+                self.local_node.cluster_name, peer.cluster_name
+            );
+            return Err(reject(HelloRejection::WRONG_NAME, message));
+        }
+        Ok(())
     }
 
     /// Rejects a process that uses this node's own id or data directory.

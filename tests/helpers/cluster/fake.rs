@@ -4,7 +4,7 @@
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::thread;
 use std::time::Duration;
 
@@ -52,6 +52,8 @@ pub struct FakeNode {
 /// The state shared between the test and the node's threads.
 #[derive(Default)]
 struct SharedState {
+    /// The cluster name in the node's hello replies, unless it is the default.
+    cluster_name: OnceLock<&'static str>,
     hellos: Mutex<Vec<Hello>>,
     requests: Mutex<Vec<Request>>,
     is_stopped: AtomicBool,
@@ -76,6 +78,13 @@ impl FakeNode {
         handler: impl FnMut(&Request) -> Reaction + Send + 'static,
     ) -> FakeNode {
         FakeNode::start_with_acceptor(port, rejection, |socket| Box::new(socket), handler)
+    }
+
+    /// Sets the cluster name in the node's hello replies.
+    #[must_use]
+    pub fn named(self, cluster_name: &'static str) -> FakeNode {
+        self.shared.cluster_name.get_or_init(|| cluster_name);
+        self
     }
 
     /// Starts a node that wraps each accepted socket with `accept`, for example in a TLS session.
@@ -173,7 +182,11 @@ fn serve(
             // Like a real node, close a connection that doesn't start with a hello.
             let Some(hello) = reader.read_hello().map_err(io::Error::other)? else { continue };
             let mut out = BytesMut::new();
-            hello_reply(&hello, rejection).encode(&mut out);
+            let mut reply = hello_reply(&hello, rejection);
+            if let Some(name) = shared.cluster_name.get() {
+                reply.party.cluster_name = (*name).to_owned();
+            }
+            reply.encode(&mut out);
             shared.hellos.lock().unwrap().push(hello);
             stream.get_mut().write_all(&out)?;
             is_established = true;

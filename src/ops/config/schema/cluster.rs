@@ -46,7 +46,7 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<IniSettings>] = &[
             format: |ini| Some(ini.config.cluster.name.clone()),
         },
         doc: "Nodes reject peers with another name, which keeps clusters apart if addresses are \
-              mixed up.",
+              mixed up. If this key is set, gates, `raft-ctl` and the Rust client reject them too.",
     },
     KeySpec {
         name: "ClusterId",

@@ -4,6 +4,7 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::Stdio;
 use std::time::Duration;
+use std::{fs, thread};
 
 use raft_client::{Channel, Client, ClientAuth, ClientError, HandshakeOptions, RejectionReason};
 use raft_model::{ClusterId, StartNumber};
@@ -96,6 +97,63 @@ fn configured_cluster_id_keeps_ctl_and_gate_off_other_cluster() {
     assert_contains(&error, &[CLUSTER_ID]);
     cluster.write_config(&original_config);
     assert_eq!(cluster.ctl("export"), "");
+}
+
+#[test]
+fn name_that_was_set_keeps_all_clients_off_other_cluster() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let mut owner = cluster.client();
+    owner.put_until_acked("owner", "payments");
+    let original_config = cluster.config();
+    let mut library_clients = Vec::new();
+    // Nodes leave the default name to the client to check.
+    for name in ["staging", "raft"] {
+        cluster.write_config(&original_config.replace("Name = test", &format!("Name = {name}")));
+        let reason = format!(r#"the name of this cluster is "test", not "{name}""#);
+        // The library tries for its default timeout, so it runs meanwhile.
+        let path = cluster.directory().join(format!("client-{name}.ini"));
+        fs::copy(cluster.config_path(), &path).unwrap();
+        library_clients.push(thread::spawn(|| Client::connect_with_config(path).map(drop)));
+        for line in ["del owner", "backup follow archive", "snapshot save file"] {
+            let output = cluster.try_ctl(&format!("{line} --timeout 1s"));
+            assert_contains(&output.stderr, &[&reason]);
+            assert_ne!(output.code, 0, "{line}");
+        }
+        let mut gate = Gate::start_with(&cluster, &SHORT_TIMEOUT_ARGS);
+        let error = redis_query::<()>(&mut gate.connect(), "DEL owner").unwrap_err();
+        assert_contains(&error.to_string(), &["the name of this cluster"]);
+        let error = EtcdClient::connect(&gate).call("kv/deleterange", r#"{"key":"b3duZXI="}"#);
+        assert_contains(&error, &["the name of this cluster"]);
+        gate.process.wait_for_output("the name of this cluster");
+    }
+    for client in library_clients {
+        let error = client.join().unwrap().unwrap_err();
+        assert_contains(&error.to_string(), &["the name of this cluster"]);
+    }
+    assert_eq!(owner.get("owner").as_deref(), Some("payments"));
+
+    cluster.write_config(&original_config.replace("Name = test", ""));
+    cluster.ctl("put ctl 1");
+    assert_eq!(redis_query(&mut Gate::start(&cluster).connect(), "SET gate 1"), Ok(()));
+    Client::connect_with_config(cluster.config_path()).unwrap().put(b"library", b"1").unwrap();
+}
+
+#[test]
+fn name_is_checked_on_reconnecting() {
+    let mut cluster = Cluster::start_and_elect(&ClusterSpec::STABLE_LEADER);
+    let follower = cluster.wait_for_followers()[0];
+    let mut options = cluster.client_options([follower]);
+    options.cluster = Some("test".to_owned());
+    let mut client = Client::new(options);
+    client.put(b"owner", b"payments").unwrap();
+
+    // The data, and so the cluster's id, stay the same.
+    cluster.ids().for_each(|id| cluster.node(id).kill());
+    cluster.replace_in_config("Name = test", "Name = staging");
+    cluster.start_all();
+    cluster.wait_for_leader();
+    let error = client.get_one(b"owner").unwrap_err();
+    assert_contains(&error.to_string(), &[r#"is "staging", not "test""#]);
 }
 
 #[test]

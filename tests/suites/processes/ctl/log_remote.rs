@@ -313,7 +313,7 @@ fn directory_of_a_stopped_node_is_checked_against_the_configuration() {
     let config = cluster.config();
     cluster.replace_in_config("Name = test", "Name = other");
     let output = cluster.try_ctl("-n 1 log tail");
-    assert_contains(&output.stderr, &[r#"is in cluster "test", not "other""#]);
+    assert_contains(&output.stderr, &[r#"the name of this cluster is "test", not "other""#]);
     output.expect_code(6);
 
     cluster.node(1).shut_down();

@@ -88,9 +88,6 @@ impl TargetCluster {
         if !context.fixed_endpoints || plan.routing() == RoutingPolicy::Leader {
             nodes.extend(query_statuses(unlisted_members(&nodes), context));
         }
-        for status in nodes.iter().filter_map(|node| node.status.as_ref()) {
-            context.client_options().check_name(&status.cluster_name);
-        }
         let observer = ClusterObserver::start(nodes, context)
             .map_err(|error| CliError::local_io("can't observe the nodes", error))?;
         let counters = CounterSample::take(&observer, context);

@@ -42,6 +42,8 @@ const IPV4_HINT: &str = "check the host: an IPv4 address has four numbers in 0..
 
 const CONNECTION_LIMIT_HINT: &str = "MaxConnections in raft.ini sets the limit";
 
+const NAME_HINT: &str = "correct the nodes' addresses, or Name in raft.ini";
+
 const RETRY_HINT: &str = "try again; nothing was written";
 
 /// Converts a client error into a user-facing error.
@@ -134,6 +136,8 @@ pub fn unreachable_hint<'a>(errors: impl Iterator<Item = &'a ClientError>) -> &'
     };
     if has_rejection(HelloRejection::AUTHENTICATION) {
         AUTH_HINT
+    } else if has_rejection(HelloRejection::WRONG_NAME) {
+        NAME_HINT
     } else if has_rejection(HelloRejection::TOO_MANY) {
         CONNECTION_LIMIT_HINT
     } else if errors.iter().any(|error| has_mistyped_ipv4(error.attempts())) {
@@ -452,6 +456,8 @@ fn handshake_error(code: HelloRejection, text: &str) -> CliError {
         HelloRejection::TOO_MANY => CliError::new(ErrorCode::Busy, text)
             .hint(format!("{CONNECTION_LIMIT_HINT}; nothing was written")),
         HelloRejection::STOPPING => CliError::new(ErrorCode::Stopping, text).hint(RETRY_HINT),
+        HelloRejection::WRONG_NAME => CliError::new(ErrorCode::WrongCluster, text)
+            .hint(format!("{NAME_HINT}; nothing was written")),
         _ => CliError::new(ErrorCode::WrongCluster, text).hint(
             "check that --config or --endpoints names the right cluster; nothing was written",
         ),

@@ -47,7 +47,7 @@ fn waiting_notice_names_unresponsive_node() {
 }
 
 #[test]
-fn write_to_differently_named_cluster_warns() {
+fn differently_named_cluster_gets_no_request() {
     let cluster = FakeCluster::start(NodeBehavior::Healthy);
     let file = tempfile::NamedTempFile::new().unwrap();
     let (path, port) = (file.path().to_str().unwrap(), cluster.port);
@@ -56,22 +56,24 @@ fn write_to_differently_named_cluster_warns() {
             "{cluster_section}[Nodes]\nNode1 = A\n[Node.A]\nHost = 127.0.0.1\nPort = {port}\n"
         );
         std::fs::write(path, text).unwrap();
-        raft_ctl(&[&["-c", path], args].concat(), b"").expect_code(0).stderr
+        raft_ctl(&[&["-c", path], args].concat(), b"")
     };
-    let warning = "warning: the cluster that is being changed is named \"raft\", not \"other\" as configured\n";
-    let other_name = "[Cluster]\nName = other\n";
-    for write_args in [
-        &["put", "k", "v"][..],
-        &["put", "k", "v", "--json"],
-        &["del", "x"],
-        &["incr", "n"],
-        &["bench", "put", "--seconds", "1", "--warm-up", "0", "--keys", "10", "--no-limits"],
+    // The fake node accepts any name, as nodes of 0.13 do.
+    for (line, code) in [
+        ("put k v", 6),
+        ("del --prefix k --json", 6),
+        ("get k", 6),
+        ("watch", 6),
+        ("lock k", 6),
+        ("role set app", 6),
+        ("bench put --seconds 1 --warm-up 0 --keys 10 --no-limits", 6),
     ] {
-        assert_eq!(run(other_name, write_args), warning, "{write_args:?}");
+        let args: Vec<&str> = line.split(' ').collect();
+        let output = run("[Cluster]\nName = other\n", &args).expect_code(code);
+        output.expect_stderr(r#"the name of this cluster is "raft", not "other""#);
     }
-    assert_eq!(run(other_name, &["get", "k"]), "");
-    assert_eq!(run("[Cluster]\nName = raft\n", &["put", "k", "v"]), "");
-    assert_eq!(run("", &["put", "k", "v"]), "", "any name is accepted if none is configured");
+    assert_eq!(cluster.request_count(), 0);
+    run("[Cluster]\nName = raft\n", &["put", "k", "v"]).expect_code(0);
 }
 
 #[test]

@@ -156,7 +156,7 @@ impl FakeCluster {
             Box::new(TlsStream::new(credentials.accept(), socket))
         };
         FakeCluster::serve(NodeState::new(1, NodeBehavior::Healthy), |handler| {
-            FakeNode::start_with_acceptor(0, None, accept, handler)
+            FakeNode::start_with_acceptor(0, None, accept, handler).named("Example")
         })
     }
 

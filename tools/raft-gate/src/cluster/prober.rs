@@ -43,8 +43,6 @@ struct Prober {
     client: Client,
     auth: ClientAuth,
     timeout: Duration,
-    /// The cluster's name in raft.ini.
-    expected_name: Option<String>,
     /// The availability that was logged last. Only changes are logged.
     last_logged: Option<Availability>,
     data_loss_detector: DataLossDetector,
@@ -74,7 +72,6 @@ impl Prober {
         Prober {
             cluster,
             timeout: options.timeout,
-            expected_name: options.cluster.clone(),
             client: Client::from_setup(options.with_auth(auth)),
             auth: auth.clone(),
             last_logged: None,
@@ -180,10 +177,6 @@ impl Prober {
         }
         let (name, level) = (leader_status.cluster_name.as_str(), leader_status.feature_level);
         gate_event!(ClusterServes; name, level);
-        if let Some(expected) = self.expected_name.as_deref().filter(|expected| *expected != name) {
-            let detail = "the nodes belong to another cluster than the one that raft.ini names";
-            gate_event!(OtherCluster; name, expected, detail);
-        }
     }
 
     fn next_probe_delay(&self, leader_status: &StatusReply) -> Duration {

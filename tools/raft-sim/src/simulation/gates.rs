@@ -37,7 +37,7 @@ pub(super) use self::load::create_load_source;
 use self::process::{GateOutput, GateProcess};
 use self::sockets::UpstreamSockets;
 use super::clients::auth::client_auth;
-use super::clients::connection::{Timer, endpoints};
+use super::clients::connection::{Timer, client_options};
 use super::clients::leader_probe::SimLeaderProbe;
 use super::event_queue::SimEvent;
 use super::host::sim_io::SharedNetwork;
@@ -123,8 +123,7 @@ fn start_gate(
     timeout: Duration,
     seed: u64,
 ) -> (GateProcess, Arc<SimLeaderProbe>) {
-    let cluster = Some("simulated".to_owned());
-    let options = Options { timeout, cluster, ..Options::new(endpoints(scenario)) };
+    let options = Options { timeout, ..client_options(scenario) };
     let leader_probe = Arc::new(SimLeaderProbe::default());
     let process = GateProcess::new((&options, &client_auth(scenario)), leader_probe.clone(), seed);
     (process, leader_probe)

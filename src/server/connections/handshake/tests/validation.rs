@@ -416,6 +416,20 @@ fn member_that_lost_acknowledged_entries_is_rejected() {
 }
 
 #[test]
+fn client_cluster_name_is_optional_but_must_match() {
+    let check_client_hello = |name: &str| {
+        check_modified_hello(|hello| {
+            hello.purpose = ConnectionKind::Client;
+            hello.party.member = None;
+            hello.party.cluster_name = name.to_owned();
+        })
+    };
+    assert_eq!(check_client_hello(""), Ok(PeerRelation::SameCluster));
+    assert_eq!(check_client_hello("raft"), Ok(PeerRelation::SameCluster));
+    assert_eq!(check_client_hello("staging"), Err(HelloRejection::WRONG_NAME));
+}
+
+#[test]
 fn client_cluster_id_is_optional_but_must_match() {
     let check_client_hello = |cluster| {
         check_modified_hello(|hello| {

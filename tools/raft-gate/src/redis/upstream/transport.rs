@@ -30,9 +30,7 @@ pub(crate) struct DispatcherFactory {
 
 impl DispatcherFactory {
     pub(crate) fn new(options: &Options) -> DispatcherFactory {
-        // The handshake carries the cluster name. If the options had it too, each new socket would
-        // log a warning when the nodes report a different name.
-        let options = Options { cluster: None, ..options.clone() };
+        let options = options.clone();
         DispatcherFactory { options, rng: StdRng::from_seed(rand::random()), leader_probe: None }
     }
 

@@ -189,6 +189,7 @@ enum AuthRequestKind {
 pub(crate) struct AuthClient {
     client_index: usize,
     is_admin: bool,
+    cluster_name: Option<&'static str>,
     node_count: u64,
     rng: Random,
     /// The most recent leader hint from a response.
@@ -209,6 +210,7 @@ impl AuthClient {
         let new_client = |offset| AuthClient {
             client_index: first_index + offset,
             is_admin: offset == 0,
+            cluster_name: scenario.cluster_name(),
             node_count: scenario.initial_nodes as u64,
             rng: Random::stream(scenario.seed, &format!("visitor {offset}")),
             leader_hint: None,
@@ -234,7 +236,7 @@ impl AuthClient {
         let is_read = matches!(kind, AuthRequestKind::Read(_));
         let node_id = self.leader_hint.filter(|_| !is_read).unwrap_or(random_node);
         let auth = token_auth(if self.is_admin { ADMIN_TOKEN } else { GUEST_TOKEN });
-        let handshake = HandshakeOptions::new(Some("simulated"), StartNumber(1)).with_auth(&auth);
+        let handshake = HandshakeOptions::new(self.cluster_name, StartNumber(1)).with_auth(&auth);
         let target = endpoint(node_id.into());
         let Some(mut connection) =
             ClientConnection::open(network, self.client_index, target, &handshake)

@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use raft_client::{
     CallEvent, Channel, ChannelEvent, ConnectError, Connection, ConnectionLostError, Endpoint,
-    HandshakeOptions,
+    HandshakeOptions, Options,
 };
 use raft_model::NodeId;
 use raft_ops::config::Address;
@@ -65,6 +65,12 @@ pub(super) fn endpoint(node_id: usize) -> Endpoint {
 /// Like `endpoint`, but a client accepts only this node.
 fn pinned_endpoint(node_id: usize) -> Endpoint {
     Endpoint { node: NodeId::new(node_id as u16), ..endpoint(node_id) }
+}
+
+/// The options of a client that has read the scenario's raft.ini.
+pub(crate) fn client_options(scenario: &Scenario) -> Options {
+    let cluster = scenario.cluster_name().map(str::to_owned);
+    Options { cluster, ..Options::new(endpoints(scenario)) }
 }
 
 /// All addresses at which a client may find a node.

@@ -20,7 +20,7 @@ use raft_client::{
 use raft_model::{StartNumber, Time};
 
 use super::auth::client_auth;
-use super::connection::{Timer, dial, endpoints};
+use super::connection::{Timer, client_options, dial};
 use super::leader_probe::SimLeaderProbe;
 use crate::simulation::Simulation;
 use crate::simulation::event_queue::SimEvent;
@@ -88,7 +88,7 @@ impl SharedDispatcher {
         socket_owner: SocketOwner,
         rng: &mut Random,
     ) -> SharedDispatcher {
-        let options = Options::new(endpoints(scenario));
+        let options = client_options(scenario);
         SharedDispatcher::with_auth(options, socket_owner, &client_auth(scenario), rng)
     }
 }
@@ -100,7 +100,8 @@ impl<T> SharedDispatcher<T> {
         auth: &ClientAuth,
         rng: &mut Random,
     ) -> SharedDispatcher<T> {
-        let handshake = HandshakeOptions::new(Some("simulated"), StartNumber(rng.next_u64()));
+        let handshake =
+            HandshakeOptions::new(options.cluster.as_deref(), StartNumber(rng.next_u64()));
         let handshake = handshake.with_auth(auth);
         let leader_probe = Arc::new(SimLeaderProbe::default());
         let dispatcher =

@@ -81,7 +81,7 @@ impl Simulation {
             return;
         };
         examiner.examination = None;
-        let handshake = HandshakeOptions::new(Some("simulated"), StartNumber(1))
+        let handshake = HandshakeOptions::new(self.scenario.cluster_name(), StartNumber(1))
             .with_auth(&client_auth(&self.scenario));
         let target = endpoint(host.address_index + 1);
         let opened = ClientConnection::open(&self.network, EXAMINER_INDEX, target, &handshake);

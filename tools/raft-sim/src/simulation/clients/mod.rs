@@ -216,7 +216,7 @@ impl SimClient {
             connection: None,
             request_id: 0,
             handshake: outcomes
-                .handshake_options(StartNumber(rng.next_u64()))
+                .handshake_options(scenario, StartNumber(rng.next_u64()))
                 .with_auth(&client_auth(scenario)),
             value_count: 0,
             key_count: scenario.key_count,

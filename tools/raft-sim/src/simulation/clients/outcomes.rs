@@ -34,8 +34,12 @@ impl OutcomeWorkload {
     }
 
     /// Returns the handshake options, which announce a lower feature level for an old client.
-    pub(super) fn handshake_options(&self, start: StartNumber) -> HandshakeOptions {
-        let options = HandshakeOptions::new(Some("simulated"), start);
+    pub(super) fn handshake_options(
+        &self,
+        scenario: &Scenario,
+        start: StartNumber,
+    ) -> HandshakeOptions {
+        let options = HandshakeOptions::new(scenario.cluster_name(), start);
         if self.is_old_client { options.with_feature_level(OLD_FEATURE_LEVEL) } else { options }
     }
 

@@ -73,7 +73,7 @@ impl Watcher {
             query,
             options,
             finder: LeaderFinder::new(endpoints, false, rng.next_u64()),
-            handshake: HandshakeOptions::new(Some("simulated"), StartNumber(rng.next_u64()))
+            handshake: HandshakeOptions::new(scenario.cluster_name(), StartNumber(rng.next_u64()))
                 .with_auth(&client_auth(scenario)),
             connection: None,
             watch_request_id: 0,

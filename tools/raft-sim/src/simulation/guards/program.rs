@@ -19,7 +19,7 @@ use raft_wire::ReplyBody;
 use super::tasks;
 use super::world::World;
 use crate::simulation::Scenario;
-use crate::simulation::clients::connection::{Timer, endpoints};
+use crate::simulation::clients::connection::{Timer, client_options};
 use crate::simulation::clients::dispatchers::SharedDispatcher;
 use crate::simulation::host::sim_io::SharedNetwork;
 use crate::simulation::network::SocketOwner;
@@ -159,7 +159,7 @@ impl Program {
         let host = HostState { now: 0, rng: names, new_lanes: Vec::new() };
         let host = SimKeeperHost(Arc::new(Mutex::new(host)));
         // Without retries, calls fail at once in an outage, and the keeper must do the retrying.
-        let options = Options { patient: rng.permille(700), ..Options::new(endpoints(scenario)) };
+        let options = Options { patient: rng.permille(700), ..client_options(scenario) };
         let keeper = Keeper::new(host.clone(), options.timeout);
         let (timers, plain_calls) = Default::default();
         let auth = ClientAuth::new().cluster_id(None);

@@ -30,7 +30,7 @@ use super::invariants::forks::{DirectoryView, ProcessView};
 use super::invariants::retries::RetryChecker;
 use super::invariants::stale_reads::{CommitKnowledge, ReadFloor};
 use super::network::socket_addr;
-use super::scenario::{Fault, Scenario};
+use super::scenario::Scenario;
 use crate::disk::SimulatedDisk;
 
 /// The lifecycle state of a host's process.
@@ -219,7 +219,7 @@ pub(super) fn build_config(
     host_id: usize,
     address_indexes: &[usize],
 ) -> Config {
-    let name_line = if scenario.has_fault(Fault::Accidents) { "" } else { "Name = simulated" };
+    let name_line = scenario.cluster_name().map_or(String::new(), |name| format!("Name = {name}"));
     let mut text = format!("[Cluster]\n{name_line}\nDataDirectory = {DATA_DIR}\n[Nodes]\n");
     for node_id in 1..=address_indexes.len() {
         text += &format!("Node{node_id} = N{node_id}\n");

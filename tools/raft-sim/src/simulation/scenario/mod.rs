@@ -486,6 +486,11 @@ impl Scenario {
         self.faults.contains(&fault)
     }
 
+    /// The cluster's `Name`, if one is set. Accidents need clusters that no name keeps apart.
+    pub(crate) fn cluster_name(&self) -> Option<&'static str> {
+        (!self.has_fault(Fault::Accidents)).then_some("simulated")
+    }
+
     /// Returns the maximum drift of a node's clock, in parts per million.
     pub(crate) fn max_drift_ppm(&self) -> u64 {
         if !self.has_fault(Fault::Clocks) {

@@ -167,6 +167,6 @@ fn replaced_cluster_error<'a>(
 pub(super) fn wrong_cluster_error(node: &QueriedNode) -> Option<&ClientError> {
     let error = node.response.as_ref().err()?;
     let ClientError::Refused(rejection) = error else { return None };
-    matches!(rejection.reason, RejectionReason::Door { code: HelloRejection::WRONG_CLUSTER, .. })
-        .then_some(error)
+    let RejectionReason::Door { code, .. } = rejection.reason else { return None };
+    matches!(code, HelloRejection::WRONG_CLUSTER | HelloRejection::WRONG_NAME).then_some(error)
 }

@@ -49,14 +49,10 @@ pub(super) struct RemoteLog {
 
 impl RemoteLog {
     pub(super) fn open(context: Context) -> Result<RemoteLog, CliError> {
-        let (global, expected_name) = (context.global.clone(), context.client_options().cluster);
+        let global = context.global.clone();
         let mut node = NodeConnection::new(context);
         let status = node.status()?;
-        let (id, name) = (status.node.id, &status.cluster_name);
-        if let Some(expected) = expected_name.filter(|expected| expected != name) {
-            let message = format!("{} is in cluster {name:?}, not {expected:?}", node.name());
-            return Err(wrong_cluster_error(message));
-        }
+        let id = status.node.id;
         let is_other_node =
             |wanted: &&String| wanted.parse() != Ok(id.number()) && wanted.as_str() != status.label;
         if let Some(wanted) = global.node.as_ref().filter(is_other_node) {
