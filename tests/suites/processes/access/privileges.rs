@@ -167,7 +167,7 @@ fn audit_events_have_user_and_address_but_no_keys_or_tokens() {
     let _client = cluster.start_ctl("--token-file wrong.token get secret");
     wait_for_event(&cluster, &[r#""event":"login_failed","user":"-","address":"127."#]);
 
-    cluster.ctl("role set bot --read secret/");
+    cluster.ctl("role set bot --read secret/ --replace");
     cluster.try_ctl("user add nobody --role missing");
     let by_admin = r#""event":"permissions_changed","user":"admin","address":"127."#;
     wait_for_event(&cluster, &[by_admin, r#""change":"role_set bot: read 1 prefix""#]);

@@ -253,7 +253,7 @@ fn subscriptions_and_blocking_commands_respect_permissions() {
     wait_until("the client to block", || {
         publisher.call("INFO clients").contains("blocked_clients:1")
     });
-    cluster.ctl("role set bot --read bot/other/ --write bot/");
+    cluster.ctl("role set bot --read bot/other/ --write bot/ --replace");
     assert!(waiter.read_reply().starts_with("NOPERM"));
     assert_eq!(subscriber.read_reply(), "");
     assert_eq!(other_user.call("PING"), "pong ");

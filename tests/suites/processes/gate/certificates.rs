@@ -105,9 +105,9 @@ fn client_certificate_identifies_etcdctl_user() {
     assert_rejected("stranger", "lease grant 600", PERMISSION_DENIED);
     etcdctl_as("", &format!("put cat/2 v --lease={lease} --user=cat:{cat_token}")).expect_code(0);
 
-    ctl_as_root(&cluster, "user add gate --role bot");
+    ctl_as_root(&cluster, "user add gate --role bot --replace");
     assert_rejected("bot", "get bot/1", PERMISSION_DENIED);
-    ctl_as_root(&cluster, "user add gate --role root");
+    ctl_as_root(&cluster, "user add gate --role root --replace");
     assert_eq!(etcdctl_as("bot", "get bot/1").expect_code(0), "bot/1\nv\n");
     ctl_as_root(&cluster, "user rm bot");
     assert_rejected("bot", "put bot/1 v", PERMISSION_DENIED);
@@ -174,6 +174,6 @@ fn only_current_admin_can_act_on_behalf_of_another_user() {
 
     let mut client = client_on_behalf_of(&cluster, Some(&gate_token), "bot");
     assert!(!is_anonymous(&mut client));
-    ctl_as_root(&cluster, "user add gate --role bot");
+    ctl_as_root(&cluster, "user add gate --role bot --replace");
     assert!(is_anonymous(&mut client), "the open connection should lose its user");
 }

@@ -64,7 +64,7 @@ fn client_tracking_invalidates_only_readable_keys() {
     assert!(lines.any(|line| line == "+OK"));
     cluster.ctl("put cat/secret 1");
     cluster.ctl("put bot/own 1");
-    cluster.ctl("role set bot --read other/");
+    cluster.ctl("role set bot --read other/ --replace");
     // Expect an invalidation of the readable key, and then a flush for the permission change.
     let expected = ">2 $10 invalidate *1 $7 bot/own >2 $10 invalidate _";
     assert_eq!(Vec::from_iter(lines.take(10)).join(" "), expected);

@@ -150,7 +150,7 @@ fn only_watch_that_loses_read_permission_is_cancelled() {
     denied_stream.send_with_headers(&auth_header, "watch", &create_request(&keys[2]));
     assert_contains(&denied_stream.read_response(), &["\"code\":7"]);
 
-    cluster.ctl("role set bot --read bot/1");
+    cluster.ctl("role set bot --read bot/1 --replace");
     cluster.ctl("put bot/2 hidden");
     cluster.ctl("put bot/1 seen");
     let cancellation = stream.wait_for("{");

@@ -50,7 +50,7 @@ fn read_until(stream: &mut impl BufRead, text: &str) {
 /// token's id.
 fn cluster_with_gate_user() -> (Cluster, String) {
     let cluster = cluster_with_permissions(&SINGLE_NODE);
-    ctl(&cluster, "role set all --read= --write=");
+    ctl(&cluster, "role set all --read-all --write-all");
     ctl(&cluster, "user add gate --role all");
     let token_id = issue_token(&cluster, "gate");
     (cluster, token_id)

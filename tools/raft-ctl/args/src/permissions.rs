@@ -9,7 +9,7 @@ pub enum UserCommand {
     /// List the users, their roles and tokens
     #[command(alias = "list")]
     Ls,
-    /// Add a user, or replace the roles of an existing user
+    /// Add a user, or set all roles of an existing user
     Add {
         /// Name of the user: lower-case letters, digits, - and _
         #[arg(value_name = "NAME")]
@@ -17,6 +17,9 @@ pub enum UserCommand {
         /// All roles of the user
         #[arg(long = "role", value_name = "ROLE,...", value_delimiter = ',')]
         roles: Vec<String>,
+        /// Take away the user's roles that aren't listed, instead of failing
+        #[arg(long)]
+        replace: bool,
     },
     /// Remove a user and all of the user's tokens
     #[command(name = "rm", visible_alias = "remove")]
@@ -57,7 +60,7 @@ pub enum RoleCommand {
     /// List the roles and their permissions
     #[command(alias = "list")]
     Ls,
-    /// Add a role, or replace its permissions
+    /// Add a role, or set all of its permissions
     Set(RoleSetArgs),
     /// Remove a role that isn't assigned to any user
     #[command(name = "rm", visible_alias = "remove")]
@@ -73,12 +76,18 @@ pub struct RoleSetArgs {
     /// Name of the role: lower-case letters, digits, - and _
     #[arg(value_name = "NAME")]
     pub role: String,
-    /// Permit reading keys with this prefix, '' for all keys; can be repeated
+    /// Permit reading keys with this prefix; can be repeated
     #[arg(long = "read", value_name = "PREFIX")]
     pub reads: Vec<OsString>,
-    /// Permit writing keys with this prefix, '' for all keys; can be repeated
+    /// Permit writing keys with this prefix; can be repeated
     #[arg(long = "write", value_name = "PREFIX")]
     pub writes: Vec<OsString>,
+    /// Permit reading all keys
+    #[arg(long)]
+    pub read_all: bool,
+    /// Permit writing all keys
+    #[arg(long)]
+    pub write_all: bool,
     /// Permit events, explain, top and snapshot ls, which show no keys
     #[arg(long)]
     pub monitor: bool,
@@ -88,4 +97,7 @@ pub struct RoleSetArgs {
     /// Permit everything: all keys, members, snapshots, logs, users and roles
     #[arg(long)]
     pub admin: bool,
+    /// Take away the role's permissions that aren't listed, instead of failing
+    #[arg(long)]
+    pub replace: bool,
 }

@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raft_client::{ClientError, RejectionReason};
+use raft_client::ClientError;
 use raft_ctl_args::{RoleCommand, RoleSetArgs, UserCommand};
 use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::commands::cluster_status::{
@@ -47,7 +47,9 @@ pub(crate) fn run_user(
 ) -> Result<Exit, CliError> {
     match command {
         UserCommand::Ls => list_users(context, out),
-        UserCommand::Add { user, roles } => add_user(validate_name(user)?, roles, context, out),
+        UserCommand::Add { user, roles, replace } => {
+            add_user(validate_name(user)?, roles, *replace, context, out)
+        }
         UserCommand::Remove { user } => {
             let message = "removed; this user's connections have lost all permissions";
             apply_and_print(
@@ -111,6 +113,7 @@ pub(crate) fn run_role(
 fn add_user(
     name: &str,
     roles: &[String],
+    replace: bool,
     context: &Context,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
@@ -128,12 +131,16 @@ fn add_user(
     let old_roles = previous.iter().filter_map(|it| it.user(name)).flat_map(|user| &user.roles);
     let lost: Vec<&str> =
         old_roles.map(String::as_str).filter(|old| !roles.contains(old)).collect();
-    let roles = roles.into_iter().collect();
-    let exit = apply_and_print(&PermissionChange::SetUser { name, roles }, &message, context, out)?;
-    if !lost.is_empty() {
-        warn_about_loss("`user add` replaces all roles of a user", name, &lost.join(", "), context);
+    let change = PermissionChange::SetUser { name, roles: roles.into_iter().collect() };
+    if !replace
+        && !lost.is_empty()
+        && let Some(previous) = &previous
+    {
+        // A misspelled role is the better explanation.
+        previous.with_change(&change).map_err(rejection_error)?;
+        return Err(loss_error(&format!("user {name}"), &lost.join(", ")));
     }
-    Ok(exit)
+    apply_and_print(&change, &message, context, out)
 }
 
 fn set_role(args: &RoleSetArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
@@ -146,17 +153,18 @@ fn set_role(args: &RoleSetArgs, context: &Context, out: &mut Output) -> Result<E
             role.grant(privilege);
         }
     }
-    let prefixes: BTreeSet<&OsString> = args.reads.iter().chain(&args.writes).collect();
+    let reads = prefixes_to_grant(&args.reads, args.read_all, "--read")?;
+    let writes = prefixes_to_grant(&args.writes, args.write_all, "--write")?;
+    let prefixes: BTreeSet<_> = reads.iter().chain(&writes).collect();
     if prefixes.len() > usize::from(MAX_PREFIXES) {
         return Err(CliError::usage(format!(
             "a role has at most {MAX_PREFIXES} prefixes; nothing was sent: use several roles"
         )));
     }
-    for (prefixes, right) in [(&args.reads, AccessRight::Read), (&args.writes, AccessRight::Write)]
-    {
+    for (prefixes, right) in [(reads, AccessRight::Read), (writes, AccessRight::Write)] {
         for prefix in prefixes {
-            role.permit(validate_prefix(prefix)?, right);
-            input::warn_if_pattern(prefix.as_bytes());
+            role.permit(prefix, right);
+            input::warn_if_pattern(prefix);
         }
     }
     let message = match describe_role(&role) {
@@ -166,11 +174,24 @@ fn set_role(args: &RoleSetArgs, context: &Context, out: &mut Output) -> Result<E
     let previous = fetch_previous_permissions(context)?;
     let old_role = previous.iter().flat_map(Permissions::roles).find(|(old, _)| *old == name);
     let lost = old_role.and_then(|(_, old)| describe_role(&lost_permissions(old, &role)));
-    let exit = apply_and_print(&PermissionChange::SetRole { name, role }, &message, context, out)?;
-    if let Some(lost) = lost {
-        warn_about_loss("`role set` replaces all permissions of a role", name, &lost, context);
+    if let Some(lost) = lost.filter(|_| !args.replace) {
+        return Err(loss_error(&format!("role {name}"), &lost));
     }
-    Ok(exit)
+    apply_and_print(&PermissionChange::SetRole { name, role }, &message, context, out)
+}
+
+/// The valid prefixes of `option`. The empty one, which covers all keys, must be asked for by name.
+fn prefixes_to_grant<'a>(
+    given: &'a [OsString],
+    grants_all: bool,
+    option: &str,
+) -> Result<Vec<&'a [u8]>, CliError> {
+    if given.iter().any(|prefix| prefix.is_empty()) {
+        let message = format!("an empty {option} would grant all keys; nothing was sent");
+        return Err(CliError::usage(message)
+            .hint(format!("is a variable unset? To grant all keys, write {option}-all")));
+    }
+    given.iter().map(validate_prefix).chain(grants_all.then_some(Ok(&[][..]))).collect()
 }
 
 /// Returns the permissions of `old` that `new` doesn't cover completely.
@@ -192,22 +213,22 @@ fn lost_permissions(old: &Role, new: &Role) -> Role {
     lost
 }
 
-fn warn_about_loss(cause: &str, name: &str, lost: &str, context: &Context) {
-    let verb = if context.global.dry_run { "would lose" } else { "has lost" };
-    log::warn!("{cause}, so {name} {verb}: {lost}");
+fn loss_error(subject: &str, lost: &str) -> CliError {
+    CliError::new(ErrorCode::BadPermissions, format!("{subject} would lose: {lost}")).hint(
+        "list everything that should stay, or add --replace to take this away; nothing was changed",
+    )
 }
 
-/// Reads the permissions that a change is about to replace. Returns `None` if the node rejects the
-/// read, since the change itself then gets the more relevant error.
+/// Reads the permissions that a change is about to replace. Returns `None` if the user may not read
+/// them, since the change itself then gets the more relevant error.
 fn fetch_previous_permissions(context: &Context) -> Result<Option<Permissions>, CliError> {
-    context.request(|client| match client.permissions() {
-        Err(ClientError::Refused(rejection))
-            if matches!(rejection.reason, RejectionReason::Node { .. }) =>
-        {
-            Ok(None)
-        }
-        result => result.map(|response| Some(response.answer)),
-    })
+    // A stale read could miss a right that the change would remove.
+    let mut context = context.clone();
+    context.global.consistency = None;
+    match fetch_permissions(&context) {
+        Err(error) if error.code() == ErrorCode::PermissionDenied => Ok(None),
+        result => result.map(Some),
+    }
 }
 
 fn add_token(user: &str, context: &Context, out: &mut Output) -> Result<Exit, CliError> {

@@ -10,7 +10,7 @@ fn users_get_roles_and_tokens() {
         "done; the role permits: read \"config/\", write \"billing/\"\n"
     );
     cluster.run_ok("role set root --admin");
-    cluster.run(&["role", "set", "reader", "--read", ""]).expect_code(0);
+    cluster.run_line("role set reader --read-all").expect_code(0);
     assert_eq!(
         cluster.run_ok("role ls"),
         "ROLE     PERMITS\n\
@@ -49,7 +49,7 @@ fn whoami_reports_anonymous_client() {
 #[test]
 fn rejected_change_reports_reason() {
     let cluster = FakeCluster::start(NodeBehavior::Healthy);
-    cluster.run(&["role", "set", "reader", "--read", ""]).expect_code(0);
+    cluster.run_line("role set reader --read-all").expect_code(0);
     cluster.run_ok("user add ann --role reader");
     for (line, expected) in [
         ("user add ann --role none", "there is no such role"),
@@ -78,33 +78,56 @@ fn role_prefix_limit_is_enforced() {
 #[test]
 fn unknown_outcome_hints_at_listing_users_and_roles() {
     let cluster = FakeCluster::start(NodeBehavior::DisconnectOnWrite);
-    let stderr = cluster.run(&["role", "set", "reader", "--read", ""]).expect_code(5).stderr;
+    let stderr = cluster.run_line("role set reader --read-all").expect_code(5).stderr;
     assert!(stderr.contains("`raft-ctl role ls` show the current users and roles"), "{stderr}");
     assert!(!stderr.contains("--client-id"), "{stderr}");
 }
 
 #[test]
-fn replacing_a_role_or_the_roles_of_a_user_warns_about_what_is_lost() {
+fn empty_prefix_grants_nothing() {
     let cluster = FakeCluster::start(NodeBehavior::Healthy);
-    let warning_of = |line| cluster.run_line(line).expect_code(0).stderr;
-    let loses = |line, lost: &str| {
-        let warning = warning_of(line);
-        assert!(warning.starts_with("warning: ") && warning.ends_with(lost), "{line}: {warning}");
+    for (args, new_form) in [
+        (&["--read", ""][..], "--read-all"),
+        (&["--read", "a/", "--write="], "--write-all"),
+        (&["--read-all", "--write", "", "--escaped"], "--write-all"),
+    ] {
+        cluster
+            .run(&[&["role", "set", "app"], args].concat())
+            .expect_code(2)
+            .expect_stderr(new_form);
+    }
+    assert_eq!(cluster.request_count(), 0);
+    let output = cluster.run_ok("role set app --read-all --write-all");
+    assert_eq!(output, "done; the role permits: read all keys, write all keys\n");
+}
+
+#[test]
+fn only_replace_takes_rights_or_roles_away() {
+    let cluster = FakeCluster::start(NodeBehavior::Healthy);
+    let listings = || ["role ls", "user ls"].map(|line| cluster.run_ok(line));
+    let loses = |line: &str, lost: &str| {
+        let before = listings();
+        for options in ["", " --dry-run", " --json"] {
+            let output = cluster.run_line(&format!("{line}{options}")).expect_code(2);
+            output.expect_stderr(&format!("would lose: {lost}\n")).expect_stderr("--replace");
+        }
+        assert_eq!(listings(), before, "{line}");
+        assert_eq!(cluster.run_line(&format!("{line} --replace")).expect_code(0).stderr, "");
+        assert_ne!(listings(), before, "{line}");
     };
-    assert_eq!(warning_of("role set app --read a/ --write a/ --monitor"), "");
-    let all = "monitor, read \"a/\", write \"a/\"\n";
-    loses("role set app --backup --dry-run", &format!("would lose: {all}"));
-    loses("role set app --backup --json", &format!("has lost: {all}"));
-    assert_eq!(warning_of("role set app --backup --read a/b"), "");
-    assert_eq!(warning_of("role set app --backup --read a/"), "", "the prefix covers the old one");
-    loses("role set app --backup --read a/b", "has lost: read \"a/\"\n");
-    assert_eq!(warning_of("role set app --admin"), "");
-    loses("role set app --monitor", "has lost: admin\n");
+    cluster.run_ok("role set app --read a/ --write a/ --monitor");
+    loses("role set app --backup", "monitor, read \"a/\", write \"a/\"");
+    cluster.run_ok("role set app --backup --read a/b");
+    // These prefixes cover the old ones.
+    cluster.run_ok("role set app --backup --read a/");
+    cluster.run_ok("role set app --backup --read-all");
+    loses("role set app --backup --read a/b", "read all keys");
+    cluster.run_ok("role set app --admin");
+    loses("role set app --monitor", "admin");
 
     cluster.run_ok("role set other --backup");
-    assert_eq!(warning_of("user add ann --role app"), "");
-    assert_eq!(warning_of("user add ann --role app,other"), "");
-    loses("user add ann --role other", "has lost: app\n");
-    let stderr = cluster.run_line("user add ann --role none").expect_code(2).stderr;
-    assert!(!stderr.contains("lost"), "{stderr}");
+    cluster.run_ok("user add ann --role app");
+    cluster.run_ok("user add ann --role app,other");
+    loses("user add ann --role other", "app");
+    loses("user add ann", "other");
 }
