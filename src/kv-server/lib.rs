@@ -19,6 +19,7 @@
 //! - A command runs with the permissions of the user who sent it.
 
 mod authorize;
+mod collection_guard;
 mod executor;
 mod gate_registry;
 mod growth;
@@ -42,7 +43,7 @@ use raft_commands::redis::link::LinkUpdate;
 use raft_model::{Batch, Index, LogId, LogTime, Time};
 use raft_server::driver::{
     AppliedRun, AuthorizeError, Driver, Executor, FatalError, MachineService, MachineType,
-    NodeLimits, RequestError, Requester, StateGrowth, StateUsage, StoreFactory,
+    NodeLimits, RequestError, Requester, StateGrowth, StateUsage, StoreFactory, UnappliedEntries,
 };
 use raft_state::kv::{
     AccessRight, Defragmenter, MAPS_LEVEL, MAX_COMMAND_BYTES, Machine, SnapshotImage, State, Store,
@@ -53,6 +54,7 @@ use raft_state::machine::command::{InvalidCommandError, check_size};
 use raft_state::machine::state::{CommonState, ReplicatedState};
 use raft_wire::{MAX_REDIS_BATCH_BYTES, RequestBody};
 
+use self::collection_guard::CollectionGuard;
 use self::gate_registry::GateRegistry;
 use self::history::ChangeHistory;
 use self::hub::NotificationHub;
@@ -106,6 +108,7 @@ pub struct StoreService {
     /// The stores that the executor thread has precomputed for entries that aren't applied yet.
     prepared_stores: PreparedStores,
     defragmenter: Defragmenter,
+    collection_guard: CollectionGuard,
 }
 
 /// The latest compaction of the change journal, and when the service first observed it.
@@ -143,6 +146,7 @@ impl StoreFactory for StoreService {
             garbage: Vec::new(),
             prepared_stores: PreparedStores::default(),
             defragmenter: Defragmenter::default(),
+            collection_guard: CollectionGuard::default(),
         })
     }
 }
@@ -198,6 +202,14 @@ impl MachineService for StoreService {
         }
         required_feature_level(command, limits.max_value_bytes)
             .map_err(RequestError::InvalidCommand)
+    }
+
+    fn check_against_data(
+        &mut self,
+        command: &[u8],
+        unapplied: UnappliedEntries<'_>,
+    ) -> Result<(), RequestError> {
+        self.collection_guard.check(command, &self.state_machine, unapplied)
     }
 
     fn growth(&self, command: &[u8]) -> Option<StateGrowth> {

@@ -175,10 +175,20 @@ impl TxnExecutor<'_> {
         let (count, mut keys) = current_keys(live_view, &range, &mut self.budget)?;
         let steps_per_key = 1 + compare.value.len() / BYTES_PER_STEP;
         self.budget.charge_steps(count * steps_per_key)?;
-        Ok(match count {
-            0 => compare_key(compare, None),
-            _ => keys.all(|key| compare_key(compare, Some(key))),
-        })
+        if count == 0 {
+            return Ok(compare_key(compare, None));
+        }
+        // A collection looks like an empty value, which must not be the reason to replace it.
+        let compares_collection = |key: &KeyVersion<'_>| {
+            compare.target() == CompareTarget::Value && key.value.as_map().is_some()
+        };
+        match keys.find(|key| !compare_key(compare, Some(*key)) || compares_collection(key)) {
+            Some(key) if compare_key(compare, Some(key)) => Err(EtcdError::new(
+                Code::InvalidArgument,
+                "the key holds a Redis collection, which has no value to compare",
+            )),
+            mismatch => Ok(mismatch.is_none()),
+        }
     }
 
     fn is_hidden(&self, key: &[u8]) -> bool {

@@ -130,9 +130,11 @@ impl Driver {
         if required_level > rules.feature_level {
             self.check_feature_level(required_level)?;
         }
-        let Driver { consensus, clients, replica, .. } = self;
+        let Driver { consensus, clients, log, replica, .. } = self;
         if kind == EntryKind::PERMISSIONS {
             authorize_enabling(consensus, clients, replica, rules.client, command.bytes)?;
+        } else {
+            replica.check_against_data(consensus, log, command.bytes)?;
         }
         let needs_execution = replica.needs_execution(command.bytes);
         Ok(if needs_execution { Verdict::Execute } else { Verdict::Append(kind) })

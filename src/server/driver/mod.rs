@@ -68,7 +68,8 @@ pub use self::service::{
     AppliedRun, ClientWatch, ExecutionResult, Executor, ExecutorRead, ExecutorRequest,
     ExecutorWrites, MachineInstance, MachineService, MemoryBudget, ReadOutput, ReadReply,
     ResponseParts, SnapshotLoader, StateGrowth, StateUsage, StoreFactory, StreamContext,
-    StreamService, StreamingResponse, TryReadError, check_last_applied, executor_job,
+    StreamService, StreamingResponse, TryReadError, UnappliedEntries, check_last_applied,
+    executor_job,
 };
 pub use self::service::{LocalReads, MachineState, MachineType};
 use self::snapshots::SnapshotManager;

@@ -17,7 +17,7 @@ use crate::machine::command::{
 };
 
 /// The tag of an encoded transaction. A single-key write uses the tag of its operation.
-const TRANSACTION_TAG: u8 = 8;
+pub(super) const TRANSACTION_TAG: u8 = 8;
 
 /// A write to the replicated state, borrowed from its encoding.
 ///

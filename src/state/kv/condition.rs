@@ -55,7 +55,8 @@ pub enum CompareOp {
 #[non_exhaustive]
 pub enum Comparand<'a> {
     /// The key's value, compared lexicographically: `10` is less than `9`. If the key is absent,
-    /// the condition is false for every operator.
+    /// the condition is false for every operator. If it holds a Redis collection, and an empty
+    /// value would satisfy the condition, the leader rejects the whole transaction.
     Value(&'a [u8]),
     /// The key's value, parsed as a decimal integer as for
     /// [`Operation::Increment`](super::Operation::Increment). An absent key counts as 0. If the

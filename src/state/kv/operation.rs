@@ -7,7 +7,7 @@ use super::limits::{MAX_ENCODED_VALUE_BYTES, read_key};
 
 pub(super) const PUT_TAG: u8 = 1;
 const DELETE_TAG: u8 = 2;
-const COMPARE_AND_SWAP_TAG: u8 = 3;
+pub(super) const COMPARE_AND_SWAP_TAG: u8 = 3;
 const INCREMENT_TAG: u8 = 4;
 const PUT_WITH_EXPIRY_TAG: u8 = 5;
 const SET_EXPIRY_TAG: u8 = 6;

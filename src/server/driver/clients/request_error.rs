@@ -38,6 +38,12 @@ pub enum RequestError {
     /// The request is for a different state machine. Both fields are state machine descriptions.
     #[error("{WRONG_STATE_MACHINE}{actual}, not {expected}; nothing was done")]
     WrongMachine { actual: String, expected: String },
+    /// `key` is escaped.
+    #[error(
+        "the key \"{key}\" holds a Redis collection, which has no value to compare; nothing was \
+         changed: compare its version instead"
+    )]
+    ComparesCollection { key: String },
     /// A custom state machine rejected the command with this error.
     #[error("the state machine rejected the command: {0}; nothing was changed")]
     CommandFailed(String),
@@ -263,6 +269,7 @@ impl RequestError {
             | Self::MalformedPoll
             | Self::NotAScan
             | Self::LinkOutOfOrder
+            | Self::ComparesCollection { .. }
             | Self::CommandFailed(_)
             | Self::WrongTerm { .. }
             | Self::QueryFailed(_)

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raft_model::{Batch, Index, IndexRange, LogId, Term};
+use raft_model::{Index, LogId, Term};
 
 use super::pending_replies::PendingReply;
 use super::{
@@ -84,7 +84,7 @@ impl JobScheduler {
         if self.replies.frame_bytes() >= MAX_PENDING_REPLY_BYTES || budget.must_wait_for_commit {
             return false;
         }
-        let Some(unapplied) = unapplied_entries(consensus, log, replica) else {
+        let Some(unapplied) = log.cached_entries_after(consensus, replica.applied_index()) else {
             return false;
         };
         // A new leader first applies an entry of its own term, and with it all earlier ones.
@@ -230,16 +230,6 @@ fn append_result(
         .map_err(|error| RequestError::from_raft_error(error, consensus))?;
     flow.on_write_appended(replica, write, id.index);
     Ok(())
-}
-
-/// The entries that aren't applied yet. `None` unless all of them are in memory.
-fn unapplied_entries(consensus: &RaftHandle, log: &Log, replica: &Replica) -> Option<Vec<Batch>> {
-    let first = replica.applied_index().next();
-    let range = IndexRange { first, last: consensus.raft().last_log_id().index };
-    if range.first > range.last {
-        return Some(Vec::new());
-    }
-    log.cache().contains(first).then(|| log.cache().slices(range).collect())
 }
 
 /// The term in which this client's write can be executed.

@@ -24,7 +24,7 @@ mod wall_clock;
 use std::mem;
 
 use raft_consensus::WriteRequest;
-use raft_model::{Batch, Index, Time};
+use raft_model::{Batch, Index, IndexRange, Time};
 use raft_ops::metrics::Histogram;
 use raft_storage::{MetadataUpdate, ShutdownRecord};
 
@@ -154,6 +154,19 @@ impl Log {
     /// Queues data directory metadata for the log thread to persist for the next start.
     pub(crate) fn queue_metadata(&mut self, update: MetadataUpdate) {
         self.writes.queue_metadata(update);
+    }
+
+    /// The [sealed](Log::seal) entries after `index`. `None` unless all of them are in memory.
+    pub(crate) fn cached_entries_after(
+        &self,
+        consensus: &RaftHandle,
+        index: Index,
+    ) -> Option<Vec<Batch>> {
+        let range = IndexRange { first: index.next(), last: consensus.raft().last_log_id().index };
+        if range.first > range.last {
+            return Some(Vec::new());
+        }
+        self.cache().contains(range.first).then(|| self.cache().slices(range).collect())
     }
 
     /// Submits the next task to the log thread if it is idle. Returns whether a task was submitted.

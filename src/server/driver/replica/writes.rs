@@ -10,6 +10,7 @@ use raft_state::machine::users::PermissionChange;
 use super::Replica;
 use crate::driver::clients::{Clients, RequestError};
 use crate::driver::consensus::{NodeEvent, NodeLimits, Outbox, RaftHandle, Waiter};
+use crate::driver::log::Log;
 
 /// A write that takes this long to commit is reported.
 const SLOW_COMMIT_THRESHOLD: Duration = Duration::from_millis(250);
@@ -32,6 +33,23 @@ impl Replica {
             return Ok((EntryKind::PERMISSIONS, 0));
         }
         Ok((EntryKind::COMMAND, self.machine.validate_command(command, limits)?))
+    }
+
+    /// See [`MachineService::check_against_data`](crate::driver::MachineService). Only a leader
+    /// checks anything.
+    #[inline(always)]
+    pub(crate) fn check_against_data(
+        &mut self,
+        consensus: &RaftHandle,
+        log: &mut Log,
+        command: &[u8],
+    ) -> Result<(), RequestError> {
+        let Some(term) = consensus.raft().leadership_term() else { return Ok(()) };
+        self.machine.check_against_data(command, &mut |applied, after| {
+            // The cache doesn't show the latest entries until they are sealed.
+            log.seal();
+            (applied.term == term).then(|| log.cached_entries_after(consensus, after))?
+        })
     }
 
     /// Whether this command or query goes through the executor instead of being applied or served

@@ -42,6 +42,10 @@ pub use self::streams::{ClientWatch, StreamContext, StreamService};
 use super::clients::{AuthorizeError, RequestError, Requester};
 use super::consensus::{FatalError, NodeLimits};
 
+/// Given the last applied entry and an index that is no lower, returns the leader's entries after
+/// that index. The result is `None` unless they are in memory, and the applied entry is its own.
+pub type UnappliedEntries<'a> = &'a mut dyn FnMut(LogId, Index) -> Option<Vec<Batch>>;
+
 /// A state machine with its sessions and users.
 pub trait MachineService: StreamService + Any + Send {
     fn machine_type(&self) -> MachineType;
@@ -78,6 +82,14 @@ pub trait MachineService: StreamService + Any + Send {
     /// Validates a command before it is proposed. Returns the feature level that it requires, or 0
     /// if the lowest level has it.
     fn validate_command(&self, command: &[u8], limits: &NodeLimits) -> Result<u32, RequestError>;
+    /// Rejects a valid command because of the data that it would meet as the leader's next entry.
+    fn check_against_data(
+        &mut self,
+        _command: &[u8],
+        _: UnappliedEntries<'_>,
+    ) -> Result<(), RequestError> {
+        Ok(())
+    }
     /// How a command may grow the state, or `None` if it can't.
     fn growth(&self, command: &[u8]) -> Option<StateGrowth>;
     /// Checks that a user may send a command, apart from the session in its envelope.
