@@ -175,9 +175,36 @@ fn parse_with_env(args: &[OsString]) -> Result<ParsedArgs, clap::Error> {
     key_escapes::unescape_keys(&mut cli)
         .map_err(|message| with_env.error(ErrorKind::InvalidValue, message))?;
     let (name, given) = selected_command(&cli_matches);
+    if let Some(message) = empty_selection_error(&name, given) {
+        return Err(with_env.error(ErrorKind::InvalidValue, message));
+    }
     let is_given = |id: &str| given.value_source(id) == Some(ValueSource::CommandLine);
     let warnings = ignored_options::warnings(&mut cli, &name, is_given);
     Ok(ParsedArgs { cli, warnings })
+}
+
+/// Objects to an empty prefix or end key on the command line. It would select all keys, but more
+/// likely comes from an unset variable.
+fn empty_selection_error(command_name: &str, given: &ArgMatches) -> Option<String> {
+    let is_empty = |id: &str| {
+        let values = given.try_get_many::<OsString>(id).ok().flatten();
+        values.is_some_and(|mut values| values.any(|value| value.is_empty()))
+            && given.value_source(id) == Some(ValueSource::CommandLine)
+    };
+    let (argument, effect) = if is_empty("prefix") || is_empty("prefixes") {
+        ("prefix", "select all keys")
+    } else if is_empty("to") {
+        ("--to", "select all later keys")
+    } else {
+        return None;
+    };
+    // `import` has its own rules for its range.
+    (command_name != "import").then(|| {
+        format!(
+            "an empty {argument} would {effect}; nothing was done\n\n  tip: is a variable unset? To \
+             {effect}, leave it out"
+        )
+    })
 }
 
 /// Adds the name of the offending environment variable to `error`. The command line is valid on its

@@ -1,5 +1,5 @@
-//! Rejects arguments that clap would take for options, although the user meant something else. The
-//! command would otherwise exit with 0 after printing its help, or after storing the wrong value.
+//! Rejects arguments with a hyphen that the user may have meant in another way. The command would
+//! otherwise exit with 0 after printing its help, or after storing the wrong value.
 
 use std::ffi::OsString;
 
@@ -31,6 +31,12 @@ pub(crate) fn check(args: &[OsString], error: Option<ErrorKind>) -> Result<(), c
     {
         return misread(index, VALUE_TIP);
     }
+    if error.is_none() && has_ambiguous_hyphen(args) {
+        let message = "after --, the value - could be standard input or the text itself; nothing \
+                       was done\n\n  tip: before --, write `--file -` for standard input \
+                       (`--old-file -` for OLD), or --literal for the text";
+        return Err(command().error(ErrorKind::InvalidValue, message));
+    }
     if error != Some(ErrorKind::DisplayHelp) {
         return Ok(());
     }
@@ -44,6 +50,13 @@ pub(crate) fn check(args: &[OsString], error: Option<ErrorKind>) -> Result<(), c
     let is_host =
         !next.is_empty() && !next.starts_with('-') && command().find_subcommand(&*next).is_none();
     if word(index) == "-h" && is_host { misread(index, HOST_TIP) } else { Ok(()) }
+}
+
+/// Whether `-` is a value of `put` or `cas` after `--`, without `--literal`.
+fn has_ambiguous_hyphen(args: &[OsString]) -> bool {
+    let Some(end) = args.iter().position(|arg| arg == "--") else { return false };
+    !args[..end].iter().any(|arg| arg == "--literal")
+        && (end..args.len()).any(|index| args[index] == "-" && expects_value(&args[..index]))
 }
 
 /// Whether a single argument looks like `-n 5`, which only quoting produces.

@@ -2,6 +2,7 @@
 
 mod benchmark;
 pub(crate) mod collections;
+mod comparisons;
 mod export;
 mod inspection;
 mod key_history;

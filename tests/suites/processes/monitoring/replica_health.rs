@@ -100,7 +100,7 @@ fn large_entry_on_a_slow_link_causes_no_election() {
     // The proxy forwards at most 64 KiB at a time, so the entry takes over two election timeouts.
     faults.set_delay(Duration::from_millis(150));
     std::fs::write(cluster.directory().join("value"), vec![b'v'; 1_000_000]).expect("a file");
-    cluster.ctl(&format!("put --timeout 60s large @{}/value", cluster.directory().display()));
+    cluster.ctl(&format!("put --timeout 60s large --file {}/value", cluster.directory().display()));
     faults.set_delay(Duration::ZERO);
     assert_eq!(cluster.wait_for_leader_status().term, term);
 }

@@ -1,6 +1,7 @@
 //! The options of the key-value commands.
 
 use std::ffi::OsString;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
@@ -38,20 +39,24 @@ pub struct HistoryArgs {
 
 #[derive(Args, Debug)]
 #[command(
-    override_usage = "raft-ctl put [OPTIONS] KEY [VALUE|-|@FILE]",
+    override_usage = "raft-ctl put [OPTIONS] KEY [VALUE|-]\n       \
+                      raft-ctl put [OPTIONS] KEY --file FILE",
     after_help = "Without VALUE, or with -, the value is read from standard input, byte for byte. \
-                  Without VALUE, the number of bytes read is printed to standard error, or a \
-                  warning if there were none. If you see either in a script, a variable may be \
-                  unset: write \"${VALUE:?}\", which stops the script then.\n\n\
+                  Without VALUE, that input must not be empty, and its size is printed to standard \
+                  error. In a script, write `put --literal -- KEY \"$VALUE\"`, which accepts any \
+                  value.\n\n\
                   The output shows the key's version, which starts at 1 and grows with each write."
 )]
 pub struct PutArgs {
     /// The key
     pub key: OsString,
-    /// The value; - reads standard input, @FILE reads a file
+    /// The value; - reads standard input
     #[arg(allow_negative_numbers = true)]
     pub value: Option<OsString>,
-    /// Take VALUE literally, even if it is - or starts with @
+    /// Read the value from this file; - is standard input
+    #[arg(long, value_name = "FILE", conflicts_with = "value")]
+    pub file: Option<PathBuf>,
+    /// Take VALUE literally, even if it is -, or @ and the name of a file
     #[arg(long)]
     pub literal: bool,
     /// Delete the key automatically after this time, for example 30s or 12h
@@ -90,7 +95,8 @@ Steps:       get KEY              put KEY VALUE [for TIME]
 
 An absent key has the number 0 and the version 0, and every comparison with its value is false. \
 If a value isn't a number, number(KEY) rejects the whole transaction, unless \
-an earlier condition is already false. If any step is rejected, nothing is changed. In keys(PREFIX), \
+an earlier condition is already false. value(KEY) rejects it if the key is a Redis collection, and an \
+empty value would satisfy the condition. If any step is rejected, nothing is changed. In keys(PREFIX), \
 N is at most 1,000. All such conditions together may count 1,024 keys, and = counts them twice.
 
 Quoted text supports the escapes of --escaped. The TIME `session` deletes the key when the session \
@@ -126,26 +132,32 @@ pub struct DeleteArgs {
     override_usage = "raft-ctl cas [OPTIONS] KEY OLD NEW\n       \
                       raft-ctl cas [OPTIONS] KEY NEW --absent\n       \
                       raft-ctl cas [OPTIONS] KEY NEW --version N",
-    after_help = "OLD and NEW are values, - for standard input, or @FILE. If the key has a \
-                  different value, nothing is changed, the current value is printed, and the exit \
-                  code is 1."
+    after_help = "OLD and NEW are values, or - for standard input. Leave out OLD with --old-file, \
+                  and NEW with --file. If the key has a different value, nothing is changed, the \
+                  current value is printed, and the exit code is 1."
 )]
 pub struct CasArgs {
     /// The key
     pub key: OsString,
     /// The expected value; with --absent or --version, the new value
     #[arg(allow_negative_numbers = true)]
-    pub old: OsString,
+    pub old: Option<OsString>,
     /// The new value
     #[arg(allow_negative_numbers = true)]
     pub new: Option<OsString>,
+    /// Read NEW from this file; - is standard input
+    #[arg(long, value_name = "FILE")]
+    pub file: Option<PathBuf>,
+    /// Read OLD from this file; - is standard input
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["absent", "version"])]
+    pub old_file: Option<PathBuf>,
     /// Set the value only if the key doesn't exist
     #[arg(long, conflicts_with = "version")]
     pub absent: bool,
     /// Set the value only if the key has this version
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub version: Option<u64>,
-    /// Take OLD and NEW literally, even if one is - or starts with @
+    /// Take OLD and NEW literally, even if one is -, or @ and the name of a file
     #[arg(long)]
     pub literal: bool,
 }

@@ -75,6 +75,8 @@ codes! {
         "A key, a value or the whole request is too large."
     NotANumber "not_a_number" Usage "refused"
         "`incr` found a value that isn't a 64-bit decimal integer."
+    WrongType "wrong_type" Usage "refused"
+        "`cas` or `txn` would compare a Redis collection as if it were an empty value."
     Overflow "overflow" Usage "refused"
         "`incr` would overflow a 64-bit integer."
     SessionWindow "session_window" Usage "refused"

@@ -63,61 +63,97 @@ pub fn warn_if_pattern(prefix: &[u8]) {
     log::warn!("{prefix} is a prefix, not a pattern, so * matches only itself{advice}");
 }
 
-/// Reads a value from the argument itself, from standard input (`-` or no argument), or from a file
-/// (`@FILE`). With `literal`, the argument is always used as is.
-pub fn read_value(argument: Option<&OsString>, literal: bool) -> Result<Vec<u8>, CliError> {
-    match argument {
-        Some(argument) if literal => Ok(argument.as_bytes().to_vec()),
-        Some(argument) => read_argument(argument),
-        None => {
-            // This may be unintended: a script may have expanded an empty variable.
-            let value = read_stdin()?;
-            if value.is_empty() {
-                log::warn!(
-                    "VALUE is missing and standard input is empty, so the new value is empty: is a \
-                     variable unset? To write an empty value on purpose, pass ''"
-                );
-            } else {
-                note_implicit_read("value", &value);
+/// Where the bytes of a value come from.
+#[derive(Clone, Copy, Debug)]
+pub enum ValueSource<'a> {
+    Argument(&'a OsStr),
+    File(&'a Path),
+    Stdin,
+}
+
+impl<'a> ValueSource<'a> {
+    /// The source of a value that is given as an argument. `file_option` is the option that reads
+    /// it from a file instead.
+    pub fn from_argument(
+        argument: &'a OsStr,
+        literal: bool,
+        file_option: &str,
+    ) -> Result<ValueSource<'a>, CliError> {
+        match argument.as_bytes() {
+            _ if literal => Ok(ValueSource::Argument(argument)),
+            b"-" => Ok(ValueSource::Stdin),
+            // The caller may mean the file, as in curl, or the text.
+            [b'@', name @ ..] if may_be_file(Path::new(OsStr::from_bytes(name))) => {
+                let (value, name) = (output::quote(argument.as_bytes()), output::shell_quote(name));
+                Err(CliError::usage(format!("the value {value} names a file; nothing was sent"))
+                    .hint(format!(
+                        "write `{file_option} {name}` for the file's content, or add --literal for \
+                         the text itself"
+                    )))
             }
-            Ok(value)
+            _ => Ok(ValueSource::Argument(argument)),
+        }
+    }
+
+    pub fn from_file(path: &'a Path) -> ValueSource<'a> {
+        if path.as_os_str() == "-" { ValueSource::Stdin } else { ValueSource::File(path) }
+    }
+
+    pub fn read(self) -> Result<Vec<u8>, CliError> {
+        match self {
+            ValueSource::Argument(argument) => Ok(argument.as_bytes().to_vec()),
+            ValueSource::File(path) => {
+                let file = File::open(path);
+                read_bounded(path, file.map_err(|error| CliError::file_io(path, "read", &error))?)
+            }
+            ValueSource::Stdin => read_stdin(),
         }
     }
 }
 
-fn note_implicit_read(label: &str, bytes: &[u8]) {
-    let amount = output::pluralize(bytes.len() as u64, "byte", "bytes");
-    output::print_note(&format!("{label} read from standard input: {amount}"));
+/// Whether `path` is anything but a directory, or lies in one that this user can't search.
+fn may_be_file(path: &Path) -> bool {
+    match path.symlink_metadata() {
+        Ok(_) => !path.is_dir(),
+        Err(error) => error.kind() == io::ErrorKind::PermissionDenied,
+    }
 }
 
-/// Reads the text of a transaction from the same sources as a value.
+/// Reads a value from the argument itself, or from standard input (`-` or no argument).
+pub fn read_value(argument: Option<&OsString>, literal: bool) -> Result<Vec<u8>, CliError> {
+    match argument {
+        Some(argument) => ValueSource::from_argument(argument, literal, "--file")?.read(),
+        None => read_missing_argument("value", "For an empty value, pass ''"),
+    }
+}
+
+/// Reads standard input in place of a missing argument, which `label` names. That may be
+/// unintended, since a script may have expanded an empty variable. `hint` is for empty input.
+fn read_missing_argument(label: &str, hint: &str) -> Result<Vec<u8>, CliError> {
+    let bytes = read_stdin()?;
+    if bytes.is_empty() {
+        let message =
+            format!("the {label} is missing, and standard input is empty; nothing was sent");
+        return Err(CliError::usage(message).hint(format!("is a variable unset? {hint}")));
+    }
+    let amount = output::pluralize(bytes.len() as u64, "byte", "bytes");
+    output::print_note(&format!("{label} read from standard input: {amount}"));
+    Ok(bytes)
+}
+
+/// Reads the text of a transaction from the argument itself, from standard input (`-` or no
+/// argument), or from a file (`@FILE`). Neither `-` nor `@FILE` is a valid transaction.
 pub fn read_transaction(argument: Option<&OsString>) -> Result<String, CliError> {
-    let bytes = match argument {
-        Some(argument) => read_argument(argument)?,
-        None => read_stdin().inspect(|bytes| note_implicit_read("transaction", bytes))?,
+    let bytes = match argument.map(|argument| argument.as_bytes()) {
+        None => read_missing_argument("transaction", "For an empty transaction, pass ''")?,
+        Some(b"-") => read_stdin()?,
+        Some([b'@', name @ ..]) => ValueSource::File(Path::new(OsStr::from_bytes(name))).read()?,
+        Some(text) => text.to_vec(),
     };
     let mut text = String::new();
     match Utf8Reader::new(&bytes[..]).read_to_string(&mut text) {
         Ok(_) => Ok(text.trim_start_matches(BYTE_ORDER_MARK).to_owned()),
         Err(_) => Err(CliError::usage("the transaction isn't valid UTF-8; nothing was sent")),
-    }
-}
-
-/// Reads the content that an argument refers to.
-fn read_argument(argument: &OsStr) -> Result<Vec<u8>, CliError> {
-    let bytes = argument.as_bytes();
-    if bytes == b"-" {
-        return read_stdin();
-    }
-    match bytes.strip_prefix(b"@") {
-        Some(path) => {
-            let path = Path::new(OsStr::from_bytes(path));
-            read_bounded(
-                path,
-                File::open(path).map_err(|error| CliError::file_io(path, "read", &error))?,
-            )
-        }
-        None => Ok(bytes.to_vec()),
     }
 }
 
@@ -147,15 +183,22 @@ pub fn reserve_stdin() {
     STDIN_RESERVED.store(true, Ordering::Relaxed);
 }
 
+/// Whether a command of this process has read standard input to its end.
+static STDIN_CONSUMED: AtomicBool = AtomicBool::new(false);
+
 fn read_stdin() -> Result<Vec<u8>, CliError> {
+    const FROM_FILE: &str = "give the text as an argument, or name a file (--file, or txn @FILE)";
     if STDIN_RESERVED.load(Ordering::Relaxed) {
-        return Err(CliError::usage("standard input has the commands, not a value")
-            .hint("give the text as an argument or as @FILE, or the commands with --file"));
+        return Err(CliError::usage("standard input has the commands, not a value").hint(FROM_FILE));
     }
     let input = io::stdin();
     if input.is_terminal() {
         return Err(CliError::usage("there is nothing to read: standard input is a terminal")
-            .hint("give the text as an argument or as @FILE, or use a pipe"));
+            .hint(format!("{FROM_FILE}, or use a pipe")));
+    }
+    if STDIN_CONSUMED.swap(true, Ordering::Relaxed) {
+        return Err(CliError::usage("an earlier command has read all of standard input")
+            .hint(format!("{FROM_FILE}; nothing was sent")));
     }
     read_bounded(Path::new("standard input"), input.lock())
 }
@@ -183,20 +226,5 @@ mod tests {
         assert_eq!(parse_key(OsStr::new("")).unwrap_err().code(), ErrorCode::Usage);
         let oversized_key = OsString::from("x".repeat(MAX_KEY_BYTES as usize + 1));
         assert_eq!(parse_key(&oversized_key).unwrap_err().code(), ErrorCode::TooLarge);
-    }
-
-    #[test]
-    fn value_is_read_from_argument_or_file() {
-        let read = |text: &str, literal| read_value(Some(&OsString::from(text)), literal);
-        assert_eq!(read("v", false).unwrap(), b"v");
-        assert_eq!(read("@v", true).unwrap(), b"@v");
-        assert_eq!(read("-", true).unwrap(), b"-");
-        let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(file.path(), b"\x00\xff\n").unwrap();
-        let path = format!("@{}", file.path().display());
-        assert_eq!(read(&path, false).unwrap(), b"\x00\xff\n");
-        let error = read("@/nowhere/at/all", false).unwrap_err();
-        assert_eq!(error.code(), ErrorCode::LocalIo);
-        assert!(error.to_json().contains("/nowhere/at/all"), "{}", error.to_json());
     }
 }

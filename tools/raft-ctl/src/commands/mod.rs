@@ -1,5 +1,6 @@
 //! Dispatches a parsed command line to its subcommand.
 
+mod comparisons;
 mod descendants;
 mod events;
 mod explain;

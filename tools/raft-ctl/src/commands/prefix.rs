@@ -16,6 +16,11 @@ use serde_json::json;
 
 fn single_prefix(keys: &[OsString]) -> Result<&OsString, CliError> {
     match keys {
+        // This is more likely an unset variable in a script than a wish for everything.
+        [prefix] if prefix.is_empty() => {
+            Err(CliError::usage("an empty prefix would select all keys; nothing was sent")
+                .hint("is a variable unset? `raft-ctl scan` lists all keys"))
+        }
         [prefix] => Ok(prefix),
         _ => Err(CliError::usage("--prefix takes one prefix, not several")),
     }
@@ -35,12 +40,7 @@ pub(super) fn delete(
     context: &Context,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
-    let prefix = single_prefix(&args.keys)?;
-    // This is more likely an unset variable in a script than a wish to delete everything.
-    if prefix.is_empty() {
-        return Err(CliError::usage("an empty prefix would delete all keys; nothing was sent"));
-    }
-    let prefix = input::parse_key(prefix)?;
+    let prefix = input::parse_key(single_prefix(&args.keys)?)?;
     if context.global.client_id.is_some() {
         return Err(CliError::usage(
             "--seq applies to a single request, but --prefix sends several",

@@ -16,7 +16,7 @@ use raft_ctl_core::transaction::{self, ParsedTransaction};
 use raft_state::kv::{Action, Command, Transaction, TransactionBuilder};
 use serde_json::{Value, json};
 
-use super::write;
+use super::{comparisons, write};
 
 pub(crate) fn run(args: &TxnArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let ParsedTransaction { builder, warnings } =
@@ -31,6 +31,7 @@ pub(crate) fn run(args: &TxnArgs, context: &Context, out: &mut Output) -> Result
     if builder == TransactionBuilder::default() {
         output::print_note("the transaction is empty: it reads and changes nothing");
     }
+    comparisons::reject_collections(&txn.keys_compared_as_empty(), context)?;
     if context.global.dry_run {
         dry_run::check_command_permissions(
             &[Command::Transact { session: None, transaction: txn }],

@@ -1,7 +1,5 @@
 //! The single-key write commands: `put`, `del`, `cas` and `incr`.
 
-use std::ffi::OsString;
-
 use raft_client::{Client, ClientError, SwapResult, Value, WriteResponse};
 use raft_ctl_args::{CasArgs, DeleteArgs, IncrementArgs, PutArgs};
 use raft_ctl_core::commands::kv_format;
@@ -9,13 +7,15 @@ use raft_ctl_core::context::Context;
 use raft_ctl_core::dry_run;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
-use raft_ctl_core::input;
+use raft_ctl_core::input::{self, ValueSource};
 use raft_ctl_core::output::{
     self, Blob, JSON_VERSION, Output, SUCCESS_STYLE, WARNING_STYLE, styled,
 };
 use raft_model::Index;
 use raft_state::kv::{ExpectedState, ExpiryPolicy, Operation};
 use serde::Serialize;
+
+use super::comparisons;
 
 /// The maximum width, in columns, of the actual value that a failed `cas` prints.
 const MAX_ACTUAL_VALUE_WIDTH: usize = 48;
@@ -59,7 +59,10 @@ struct DryRunJson<'a> {
 
 pub(crate) fn put(args: &PutArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let key = input::parse_key(&args.key)?;
-    let value = input::read_value(args.value.as_ref(), args.literal)?;
+    let value = match &args.file {
+        Some(path) => ValueSource::from_file(path).read()?,
+        None => input::read_value(args.value.as_ref(), args.literal)?,
+    };
     if context.global.dry_run {
         let size = format!("{} bytes", output::format_count(value.len() as u64));
         return dry_run_writes("put", &[Operation::Put { key, value: b"" }], &size, context, out);
@@ -108,31 +111,16 @@ pub(crate) fn delete(
 
 pub(crate) fn cas(args: &CasArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let key = input::parse_key(&args.key)?;
-    let is_stdin = |value: &OsString| !args.literal && value == "-";
-    if is_stdin(&args.old) && args.new.as_ref().is_some_and(is_stdin) {
-        return Err(CliError::usage("OLD and NEW can't both be read from standard input"));
-    }
-    let expects_value = !args.absent && args.version.is_none();
-    if args.new.is_some() != expects_value {
-        return Err(CliError::usage(if expects_value {
-            "cas takes KEY OLD NEW, or KEY NEW with --absent or --version"
-        } else {
-            "with --absent or --version, cas takes KEY NEW and no OLD"
-        }));
-    }
-    // With --absent or --version there is only one value. It is the new one, although clap stores
-    // it in `old`.
-    let first_value = input::read_value(Some(&args.old), args.literal)?;
-    let second_value = args
-        .new
-        .as_ref()
-        .map(|new_value| input::read_value(Some(new_value), args.literal))
-        .transpose()?;
-    let (expected, new_value) = match (second_value, args.version) {
-        (Some(new_value), _) => (ExpectedState::Value(&first_value), new_value),
-        (None, Some(version)) => (ExpectedState::Version(version), first_value.clone()),
-        (None, None) => (ExpectedState::Absent, first_value.clone()),
+    let (old, new) = swap_sources(args)?;
+    let (old_value, new_value) = (old.map(ValueSource::read).transpose()?, new.read()?);
+    let expected = match (&old_value, args.version) {
+        (Some(old_value), _) => ExpectedState::Value(old_value),
+        (None, Some(version)) => ExpectedState::Version(version),
+        (None, None) => ExpectedState::Absent,
     };
+    if expected == ExpectedState::Value(b"") {
+        comparisons::reject_collections(&[key], context)?;
+    }
     if context.global.dry_run {
         let swap = Operation::CompareAndSwap { key, expected: ExpectedState::Absent, value: b"" };
         let size = format!("{} bytes", output::format_count(new_value.len() as u64));
@@ -147,6 +135,39 @@ pub(crate) fn cas(args: &CasArgs, context: &Context, out: &mut Output) -> Result
     } else {
         Exit::NegativeResult
     })
+}
+
+/// The sources of OLD, if a value is expected, and of NEW. The arguments stand for those of the two
+/// that have no file.
+fn swap_sources(args: &CasArgs) -> Result<(Option<ValueSource<'_>>, ValueSource<'_>), CliError> {
+    let expects_value = !args.absent && args.version.is_none();
+    let usage = || {
+        CliError::usage(match (&args.file, &args.old_file) {
+            (None, None) if expects_value => {
+                "cas takes KEY OLD NEW, or KEY NEW with --absent or --version"
+            }
+            (None, None) => "with --absent or --version, cas takes KEY NEW and no OLD",
+            _ => {
+                "cas takes either NEW or --file, and one of OLD, --old-file, --absent and --version"
+            }
+        })
+    };
+    let mut arguments = args.old.iter().chain(&args.new);
+    let mut source = |file, option| match file {
+        Some(path) => Ok(ValueSource::from_file(path)),
+        None => {
+            ValueSource::from_argument(arguments.next().ok_or_else(usage)?, args.literal, option)
+        }
+    };
+    let old = expects_value.then(|| source(args.old_file.as_deref(), "--old-file")).transpose()?;
+    let new = source(args.file.as_deref(), "--file")?;
+    match (old, new) {
+        _ if arguments.next().is_some() => Err(usage()),
+        (Some(ValueSource::Stdin), ValueSource::Stdin) => {
+            Err(CliError::usage("OLD and NEW can't both be read from standard input"))
+        }
+        sources => Ok(sources),
+    }
 }
 
 fn describe_swap<'a>(swap: &'a SwapResult, new_value: &'a [u8]) -> (WriteResultJson<'a>, String) {

@@ -107,12 +107,6 @@ fn implicit_read_from_stdin_prints_notice() {
     let value = b"port 80\nname db\n";
     for (args, input, notice) in [
         (&["put", "k"][..], &value[..], "value read from standard input: 16 bytes\n"),
-        (
-            &["put", "k", "--json"],
-            b"",
-            "warning: VALUE is missing and standard input is empty, so the new value is empty: is \
-             a variable unset? To write an empty value on purpose, pass ''\n",
-        ),
         (&["put", "k", "-"], value, ""),
         (&["put", "k", ""], value, ""),
         (&["txn"], b"get k", "transaction read from standard input: 5 bytes\n"),
@@ -127,6 +121,101 @@ fn implicit_read_from_stdin_prints_notice() {
         value,
         "the value should be stored unchanged"
     );
+}
+
+#[test]
+fn missing_value_without_input_changes_nothing() {
+    let cluster = start_cluster();
+    for line in ["put k", "put -- k", "put k --literal --ttl 1h", "put k --dry-run", "txn"] {
+        cluster.run_line(line).expect_code(2).expect_stderr("standard input is empty");
+    }
+    assert_eq!(cluster.request_count(), 0);
+    let script = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&script, "put a -\nput b -\n").unwrap();
+    let shell = ["shell", "--file", script.path().to_str().unwrap()];
+    cluster.run_with_input(&shell, b"v").expect_code(2).expect_stderr("has read all of");
+    assert_eq!(cluster.run_ok("scan"), "\"a\" = \"v\"\n");
+}
+
+#[test]
+fn only_options_make_put_and_cas_read_a_file() {
+    let cluster = start_cluster();
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("file"), "content").unwrap();
+    let expand = |text: &str| text.replace("DIR", dir.path().to_str().unwrap());
+    // Each line starts with the value "old", and with "input" on standard input.
+    for (line, expected) in [
+        ("put k --file DIR/file", Ok("content")),
+        ("put --file - -- k", Ok("input")),
+        ("put k -", Ok("input")),
+        ("put k - --", Ok("input")),
+        ("put -- k @DIR/missing", Ok("@DIR/missing")),
+        ("put k @DIR", Ok("@DIR")),
+        ("put k @", Ok("@")),
+        ("put --literal -- k @DIR/file", Ok("@DIR/file")),
+        ("put --literal -- k -", Ok("-")),
+        ("cas k old --file DIR/file", Ok("content")),
+        ("cas k old -", Ok("input")),
+        ("cas --literal -- k old -", Ok("-")),
+        ("put k @DIR/file", Err("--file DIR/file")),
+        ("put -- k @DIR/file", Err("--file DIR/file")),
+        ("put -- k -", Err("--file -")),
+        ("SET k -- -", Err("--file -")),
+        ("cas k old @DIR/file", Err("--file DIR/file")),
+        ("cas k @DIR/file new", Err("--old-file DIR/file")),
+        ("cas k @DIR/file --version 1", Err("`--file DIR/file")),
+        ("cas -- k old -", Err("--file -")),
+        ("cas -- k - new", Err("--old-file -")),
+        ("cas --absent -- k -", Err("--file -")),
+    ] {
+        cluster.run_ok("put k old");
+        let output = cluster.run_with_input(&split_args(&expand(line)), b"input");
+        match expected {
+            Ok(_) => output.expect_code(0),
+            Err(form) => {
+                output.expect_code(2).expect_stderr("--literal").expect_stderr(&expand(form))
+            }
+        };
+        assert_eq!(cluster.run_ok("get k --raw"), expand(expected.unwrap_or("old")), "{line}");
+    }
+    cluster.run_ok("put -- - v");
+    cluster.run_ok(&expand("cas new --absent --file DIR/file"));
+    cluster.run_ok(&expand("cas new --old-file DIR/file --file DIR/file"));
+    cluster.run_ok(&expand("cas new last --old-file DIR/file"));
+    assert_eq!(cluster.run_ok("get new --raw"), "last");
+    for line in [
+        "put k v --file DIR/file",
+        "cas k",
+        "cas k --file DIR/file",
+        "cas k old new --file DIR/file",
+        "cas k old new --old-file DIR/file",
+        "cas k --old-file - --file -",
+    ] {
+        cluster.run_line(&expand(line)).expect_code(2);
+    }
+}
+
+#[test]
+fn empty_prefix_selects_no_keys() {
+    let cluster = start_cluster();
+    for line in [
+        "get --prefix",
+        "del --prefix",
+        "scan",
+        "scan --from a --to",
+        "export",
+        "du",
+        "watch",
+        "log dump --prefix",
+        "backup export archive",
+        "snapshot show file --prefix",
+    ] {
+        let args = [split_args(line), vec![""]].concat();
+        cluster.run(&args).expect_code(2).expect_stderr("is a variable unset?");
+    }
+    assert_eq!(cluster.request_count(), 0);
+    // A loop over pages starts with an empty cursor.
+    cluster.run(&["scan", "--from", ""]).expect_code(0);
 }
 
 #[test]

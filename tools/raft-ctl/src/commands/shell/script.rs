@@ -106,7 +106,8 @@ impl<R: BufRead> CommandReader<R> {
                 result.map_err(|error| CliError::file_io(source_name, "read", &error))?;
                 remaining_bytes = remaining_bytes.checked_sub(line.len()).ok_or_else(|| {
                     let message = format!("the command in line {first_line} is too long");
-                    CliError::new(ErrorCode::TooLarge, message).hint("give a long value as @FILE")
+                    CliError::new(ErrorCode::TooLarge, message)
+                        .hint("give a long value with --file")
                 })?;
                 if self.source.is_utf16() && line.contains(&INVALID_BYTE) {
                     let message = format!("the command in line {first_line} isn't valid UTF-16");
