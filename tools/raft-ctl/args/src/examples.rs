@@ -8,7 +8,7 @@ pub const EXAMPLES: &[&str] = &[
     "get greeting",
     "get --prefix user:",
     "put greeting hello",
-    "put config @config.json --ttl 1h",
+    "put config --file config.json --ttl 1h",
     "del greeting",
     "del --prefix user: --dry-run",
     "scan user: --limit 10",

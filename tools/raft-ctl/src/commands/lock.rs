@@ -49,8 +49,7 @@ pub(crate) fn run_elect(
 ) -> Result<Exit, CliError> {
     match &args.candidate {
         Some(candidate) => {
-            let value = input::read_value(Some(candidate), false)?;
-            acquire_and_run(&args.name, &value, &args.options, context, out)
+            acquire_and_run(&args.name, candidate.as_encoded_bytes(), &args.options, context, out)
         }
         None if args.options.command.is_empty() => print_elected(&args.name, context, out),
         None => Err(CliError::usage("CANDIDATE is missing: give it before the command")),

@@ -1,6 +1,7 @@
 //! Dispatches a parsed command line to its subcommand.
 
 mod closed_pipe;
+mod comparisons;
 mod descendants;
 mod events;
 mod explain;

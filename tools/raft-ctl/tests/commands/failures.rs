@@ -283,7 +283,7 @@ fn invalid_requests_are_rejected() {
 #[test]
 fn unreadable_file_is_local_io_error() {
     let cluster = FakeCluster::start(NodeBehavior::Healthy);
-    assert_error(cluster.run_line("put k @/nowhere/at/all --json"), 8, "local_io", "error")
+    assert_error(cluster.run_line("put k --file /nowhere/at/all --json"), 8, "local_io", "error")
         .expect_stderr("/nowhere/at/all can't be read");
     assert_error(cluster.run_line("import /nowhere --json"), 8, "local_io", "error");
 }

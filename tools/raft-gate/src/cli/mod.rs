@@ -148,15 +148,12 @@ fn client_options(
     gate_config: &GateConfig,
 ) -> Options {
     let mut options = match loaded {
-        Some(loaded) => Options::from_config(&loaded.config),
+        Some(loaded) => Options::from_loaded(loaded),
         None => Options::new(Vec::new()),
     };
     if !args.endpoints.is_empty() {
         options.endpoints.clone_from(&args.endpoints);
     }
-    // The nodes' cluster name is checked only if the file sets one, not against the default.
-    let has_cluster_name = loaded.is_some_and(|loaded| loaded.is_set("Cluster", "Name"));
-    options.cluster = options.cluster.filter(|_| has_cluster_name);
     Options { timeout: gate_config.timeout, ..options }
 }
 
