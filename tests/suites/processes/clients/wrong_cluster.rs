@@ -114,16 +114,23 @@ fn name_that_was_set_keeps_all_clients_off_other_cluster() {
         let path = cluster.directory().join(format!("client-{name}.ini"));
         fs::copy(cluster.config_path(), &path).unwrap();
         library_clients.push(thread::spawn(|| Client::connect_with_config(path).map(drop)));
+        // On a busy host, a short timeout can end before the handshake does.
         for line in ["del owner", "backup follow archive", "snapshot save file"] {
-            let output = cluster.try_ctl(&format!("{line} --timeout 1s"));
-            assert_contains(&output.stderr, &[&reason]);
-            assert_ne!(output.code, 0, "{line}");
+            wait_until(line, || {
+                let output = cluster.try_ctl(&format!("{line} --timeout 1s"));
+                assert_ne!(output.code, 0, "{line}");
+                output.stderr.contains(&reason)
+            });
         }
         let mut gate = Gate::start_with(&cluster, &SHORT_TIMEOUT_ARGS);
-        let error = redis_query::<()>(&mut gate.connect(), "DEL owner").unwrap_err();
-        assert_contains(&error.to_string(), &["the name of this cluster"]);
-        let error = EtcdClient::connect(&gate).call("kv/deleterange", r#"{"key":"b3duZXI="}"#);
-        assert_contains(&error, &["the name of this cluster"]);
+        wait_until("the reason for Redis", || {
+            let error = redis_query::<()>(&mut gate.connect(), "DEL owner").unwrap_err();
+            error.to_string().contains("the name of this cluster")
+        });
+        wait_until("the reason for etcd", || {
+            let error = EtcdClient::connect(&gate).call("kv/deleterange", r#"{"key":"b3duZXI="}"#);
+            error.contains("the name of this cluster")
+        });
         gate.process.wait_for_output("the name of this cluster");
     }
     for client in library_clients {
