@@ -77,7 +77,7 @@ fn last_index(cluster: &Cluster) -> u64 {
     number_after(&cluster.ctl("scan --limit 1 --keys-only --json"), "\"read_index\":")
 }
 
-fn put_in_session(cluster: &Cluster, session: &[u8], key: &str) {
+pub(crate) fn put_in_session(cluster: &Cluster, session: &[u8], key: &str) {
     let mut client = cluster.retrying_client();
     client
         .ensure_session(session, Some(Duration::from_secs(3600)))

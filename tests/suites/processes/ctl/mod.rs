@@ -3,7 +3,7 @@
 mod benchmark;
 pub(crate) mod collections;
 mod comparisons;
-mod export;
+pub(crate) mod export;
 mod inspection;
 mod key_history;
 mod log_commits;

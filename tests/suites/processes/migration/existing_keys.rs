@@ -7,6 +7,7 @@ use raft_test_cluster::harness::{Cluster, assert_contains, wait_until};
 
 use super::{remaining_ttl_secs, write_file};
 use crate::ctl::collections::{self, ALL_TYPES_EXPORT, list_export};
+use crate::ctl::export::put_in_session;
 
 /// The two ways to import JSON lines: as they arrive, and after validation.
 const MODES: [&str; 2] = ["import", "import --from"];
@@ -123,6 +124,7 @@ fn repeating_a_killed_import_finishes_its_collection_and_ttl() {
     import.kill().unwrap();
     import.wait().unwrap();
     assert_eq!(cluster.try_ctl("get list").code, 1);
+    assert_eq!(cluster.ctl("export --no-ttl"), "", "the temporary key is omitted");
     collections::import(&cluster, &lines).expect_code(0);
     assert_eq!(cluster.ctl("scan"), "\"list\" = (list, 3,000 elements)\n");
     assert!((2000..=3660).contains(&remaining_ttl_secs(&cluster, "list")));
@@ -151,10 +153,26 @@ fn replace_deletes_only_the_range_that_it_is_told() {
         let output = cluster.try_ctl(&format!("import users --replace{range}"));
         assert!(output.code == 2 && output.stderr.contains("prefix"), "{output:?}");
     }
+    write_file(&cluster, "consul", r#"[{"key":"user:1","flags":0,"value":"YQ=="}]"#);
+    for source in ["consul --prefix order:", "--from redis://127.0.0.1:1/3 --all"] {
+        assert_eq!(cluster.try_ctl(&format!("import {source} --replace")).code, 2, "{source}");
+    }
     cluster.ctl("import users --replace --prefix user:");
     assert_eq!(cluster.ctl("scan"), "\"order:1\" = \"1\"\n\"user:1\" = \"ann\"\n");
     cluster.ctl("import users --replace --all");
     assert_eq!(cluster.ctl("scan"), "\"user:1\" = \"ann\"\n");
+}
+
+#[test]
+fn keys_of_leases_and_sessions_neither_become_permanent_nor_differ_from_their_export() {
+    let cluster = collections::start_single_node();
+    write_file(&cluster, "keys", r#"{"key":"a","value":"b","etcd_lease":"2a"}"#);
+    assert_contains(&cluster.try_ctl("import keys").stderr, &["1 key whose lease has ended"]);
+    assert_eq!(cluster.ctl("scan"), "");
+
+    put_in_session(&cluster, b"worker", "service");
+    write_file(&cluster, "keys", &cluster.ctl("export"));
+    cluster.ctl("import keys --compare");
 }
 
 #[test]

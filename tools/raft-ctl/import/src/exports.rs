@@ -112,6 +112,7 @@ impl ImportSource for ExportSource {
         let position = ParsePosition::default();
         let mut has_etcd_keys = false;
         let mut has_values = false;
+        let mut has_selected_key = false;
         // The parser's errors can carry only a string, so the sink's error is stored here.
         let mut sink_result = Ok(());
         let parse_result = parse(reader, &position, &mut |event| {
@@ -119,7 +120,9 @@ impl ImportSource for ExportSource {
                 ParseEvent::Entry(entry) => {
                     has_etcd_keys |= entry.is_from_etcd();
                     has_values |= entry.value.is_some();
-                    self.convert_entry(entry)?
+                    let items = self.convert_entry(entry)?;
+                    has_selected_key |= !items.is_empty();
+                    items
                 }
                 ParseEvent::Truncated => {
                     vec![SourceItem::Unsupported(TRUNCATED_EXPORT_MESSAGE.to_owned())]
@@ -134,6 +137,9 @@ impl ImportSource for ExportSource {
         parse_result.map_err(|error| self.parse_error(error))?;
 
         // These errors can be detected only after reading the whole file.
+        if !has_selected_key && !self.prefix.is_empty() {
+            return Err(self.file.no_key_with_prefix_error(&self.prefix));
+        }
         if has_etcd_keys && !has_values {
             return sink(SourceItem::Unsupported(NO_VALUES_MESSAGE.to_owned()));
         }

@@ -26,8 +26,8 @@ const SIGNAL_EXIT_BASE: i32 = 128;
 
 const UNFINISHED_CUTOVER_WARNING: &str = "the switch is unfinished: the cluster may lack the last \
                                           changes, and TTLs are still too long; keep the \
-                                          clients at the source, and import again with --follow \
-                                          --replace";
+                                          clients at the source, and import again with --follow, \
+                                          --replace and its range";
 
 /// Displays the lag that a source reports, and signals the source when to stop.
 pub(super) struct FollowConsole<'a> {

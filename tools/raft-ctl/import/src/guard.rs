@@ -46,7 +46,15 @@ impl WriteGuard {
 
     /// Whether the import has written the key's current value.
     pub(super) fn owns(&self, key: &InspectedKey) -> bool {
-        let (word, bit) = bit_position(key.mod_index);
+        self.has_entry(key.mod_index)
+    }
+
+    pub(super) fn has_created(&self, key: &InspectedKey) -> bool {
+        self.has_entry(key.created)
+    }
+
+    fn has_entry(&self, index: Index) -> bool {
+        let (word, bit) = bit_position(index);
         self.own_entries().get(&word).is_some_and(|bits| bits & bit != 0)
     }
 

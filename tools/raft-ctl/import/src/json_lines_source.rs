@@ -6,7 +6,6 @@
 use std::collections::HashSet;
 
 use raft_ctl_args::ImportArgs;
-use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::{diagnose, output};
@@ -92,12 +91,10 @@ impl ImportSource for JsonLinesSource {
             sink(SourceItem::Progress { position: lines.bytes_read(), total: file_bytes })?;
         }
         if other_key_count > 0 {
-            let prefix = output::quote_short(&self.prefix);
-            // `--replace` would delete a range that the file has nothing to do with.
             if !has_selected_key {
-                let message = format!("no key of {} has the prefix {prefix}", self.file.name);
-                return Err(CliError::new(ErrorCode::BadInput, message).hint("nothing was written"));
+                return Err(self.file.no_key_with_prefix_error(&self.prefix));
             }
+            let prefix = output::quote_short(&self.prefix);
             let keys = output::pluralize(other_key_count, "key", "keys");
             sink(SourceItem::Warning(format!("left out {keys} without the prefix {prefix}")))?;
         }

@@ -116,6 +116,8 @@ impl ActualKey {
             (RecordExpiry::Lease(id), KeyExpiry::WithSession(name)) => {
                 *name == lease_session_name(id)
             }
+            // An export gives the key of a session an expiry time, which each renewal outdates.
+            (RecordExpiry::At(_), KeyExpiry::WithSession(_)) => true,
             _ => self.matches_expiry_time(expected),
         }
     }

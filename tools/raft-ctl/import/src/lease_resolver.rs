@@ -1,4 +1,4 @@
-//! Reattaches keys from `backup export` to their etcd leases, if those still exist in the cluster.
+//! Reattaches keys of an export to their etcd leases, if those still exist in the cluster.
 
 use std::collections::HashMap;
 
@@ -26,8 +26,8 @@ impl LeaseResolver {
     }
 
     /// Attaches a line to its lease if the lease is alive, and otherwise keeps the line's expiry
-    /// time. If that has passed too, the line is skipped: it would delete a key that its owner may
-    /// have recreated with a new lease.
+    /// time. The line is skipped if it has none, so that the key doesn't become permanent. It is also
+    /// skipped if that time has passed, since the key's owner may have recreated it with a new lease.
     pub(super) fn resolve(
         &mut self,
         mut line: ImportLine,
@@ -35,7 +35,7 @@ impl LeaseResolver {
         let Some(lease_id) = line.lease_id else { return Ok(Some(line)) };
         if self.is_alive(lease_id)? {
             line.record.expiry = RecordExpiry::Lease(lease_id);
-        } else if line.record.expiry.is_expired() {
+        } else if line.record.expiry.ttl().is_none_or(|ttl| ttl.is_zero()) {
             self.skipped_line_count += 1;
             return Ok(None);
         }
@@ -45,8 +45,7 @@ impl LeaseResolver {
     /// Returns a warning with the number of skipped lines, if there are any.
     pub(super) fn warning(&self) -> Option<String> {
         let keys = output::pluralize(self.skipped_line_count, "key", "keys");
-        let message =
-            format!("left out {keys} whose lease has ended: see `backup export --expired`");
+        let message = format!("left out {keys} whose lease has ended: export them with --expired");
         (self.skipped_line_count > 0).then_some(message)
     }
 

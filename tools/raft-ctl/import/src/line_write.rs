@@ -12,6 +12,7 @@ use raft_client::{Pipeline, Ticket};
 use raft_commands::etcd::lease_session_name;
 use raft_commands::redis::elements::RestoreTarget;
 use raft_commands::redis::{Batch, Call, CallOutcome, Database, Reply};
+use raft_ctl_core::commands::export::{STAGING_DIGITS, STAGING_MARKER};
 use raft_ctl_core::output;
 use raft_model::Index;
 use raft_state::kv::{
@@ -28,11 +29,6 @@ use super::source::{CollectionPart, ImportRecord, RecordExpiry, RecordValue};
 
 /// A temporary key expires this long after its last part, in case the import isn't repeated.
 const STAGING_TTL: Duration = Duration::from_secs(3600);
-
-/// A temporary key is the collection's key, this marker, and two 32-bit numbers in hexadecimal.
-/// Since it begins with the key, the user's permissions cover it.
-const STAGING_MARKER: &str = "~import-";
-const HEX_DIGITS: usize = 8;
 
 /// How many temporary keys of earlier imports are deleted per collection.
 const MAX_LEFTOVERS: u32 = 16;
@@ -101,7 +97,7 @@ impl Staging {
 
     /// The temporary keys of all imports of this collection.
     fn range(&self) -> KeyRange {
-        KeyRange::prefix(&self.key[..self.key.len() - HEX_DIGITS])
+        KeyRange::prefix(&self.key[..self.key.len() - STAGING_DIGITS / 2])
     }
 }
 

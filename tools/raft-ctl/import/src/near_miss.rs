@@ -55,15 +55,17 @@ pub(super) fn check_unit(expiry: RecordExpiry) -> Option<String> {
 #[derive(Default)]
 struct Fields {
     near_misses: Vec<(String, OptionalField)>,
-    /// Whether the line says in a known way when its key expires.
-    has_expiry: bool,
+    has_expiry_time: bool,
+    has_lease: bool,
     has_elements: bool,
 }
 
 impl Fields {
     fn into_near_miss(self) -> Option<(String, OptionalField)> {
+        // A collection can't be attached to a lease.
+        let has_expiry = self.has_expiry_time || self.has_lease && !self.has_elements;
         self.near_misses.into_iter().find(|(_, intended)| match intended {
-            OptionalField::Expiry | OptionalField::Lease => !self.has_expiry,
+            OptionalField::Expiry | OptionalField::Lease => !has_expiry,
             OptionalField::Offset | OptionalField::More => self.has_elements,
         })
     }
@@ -79,8 +81,10 @@ impl<'de> Visitor<'de> for Fields {
     fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Fields, A::Error> {
         while let Some(name) = map.next_key::<String>()? {
             self.has_elements |= name == "elements";
-            if name == "expires_at_ms" || name == "etcd_lease" {
-                self.has_expiry |= map.next_value::<Option<IgnoredAny>>()?.is_some();
+            if name == "expires_at_ms" {
+                self.has_expiry_time |= map.next_value::<Option<IgnoredAny>>()?.is_some();
+            } else if name == "etcd_lease" {
+                self.has_lease |= map.next_value::<Option<IgnoredAny>>()?.is_some();
             } else if let Some(intended) = intended_field(&name) {
                 let is_new = self.near_misses.iter().all(|(_, other)| *other != intended);
                 if !means_none(intended, &map.next_value()?) && is_new {
@@ -147,6 +151,7 @@ mod tests {
             assert!(reason.is_some_and(|reason| reason.contains("\"expires_at_ms\"")), "{name}");
         }
         assert!(find_in(r#""ttl":"10m","expires_at_ms":null"#).is_some());
+        assert!(find_in(r#""ttl":600,"etcd_lease":"2a","elements":["x"]"#).is_some());
         assert!(find_in(r#""has_more":true,"elements":[]"#).is_some());
     }
 

@@ -58,6 +58,12 @@ pub fn open(args: &ImportArgs, context: &Context) -> Result<ImportInput, CliErro
 /// may have keys of other applications than a server.
 fn check_replaced_range(args: &ImportArgs, remote: Option<&RemoteServer>) -> Result<(), CliError> {
     let has_database = remote.is_some_and(|remote| !remote.path.is_empty());
+    if args.all && has_database {
+        return Err(CliError::usage(
+            "--all contradicts the database in the URL; nothing was changed",
+        )
+        .hint("leave out --all to replace only that database"));
+    }
     if !args.replace || args.all || has_database || !args.prefix_bytes().is_empty() {
         return Ok(());
     }

@@ -5,7 +5,9 @@ use std::fs::File;
 use std::io::{self, BufReader, Read, Seek};
 use std::path::Path;
 
+use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::error::CliError;
+use raft_ctl_core::output;
 
 pub(super) const READ_BUFFER_BYTES: usize = 256 << 10;
 
@@ -31,6 +33,13 @@ pub(super) struct RereadableFile {
 }
 
 impl RereadableFile {
+    /// This is an error because `--replace` would delete a range that the file has nothing to do with.
+    pub(super) fn no_key_with_prefix_error(&self, prefix: &[u8]) -> CliError {
+        let message =
+            format!("no key of {} has the prefix {}", self.name, output::quote_short(prefix));
+        CliError::new(ErrorCode::BadInput, message).hint("nothing was written")
+    }
+
     /// Returns a reader at the beginning of the file, and the file's size.
     pub(super) fn reader(&self) -> Result<(BufReader<&File>, u64), CliError> {
         let mut file = &self.file;

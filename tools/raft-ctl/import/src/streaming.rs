@@ -143,8 +143,8 @@ pub fn check_lines<R: BufRead>(
     Ok(report)
 }
 
-/// Returns why the cluster would reject a line. If the cluster doesn't respond, this drops the
-/// validator, and the dry run continues without it.
+/// Returns why the cluster would reject a line. If the cluster doesn't respond, a dry run with
+/// `--overwrite` drops the validator, and continues without it.
 fn validate_line(
     validator: &mut Option<RecordValidator<'_>>,
     line: &ImportLine,
@@ -158,6 +158,11 @@ fn validate_line(
     };
     match active_validator.rejection_reason(&line.record, permission) {
         Err(error) if error.code() != ErrorCode::PermissionDenied => {
+            if !overwrites {
+                return Err(
+                    error.detail("the dry run needs the cluster, to look for existing keys")
+                );
+            }
             log::warn!("permissions and limits aren't checked: {}", error.message());
             *validator = None;
             Ok(None)

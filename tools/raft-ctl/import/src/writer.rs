@@ -95,6 +95,8 @@ impl<'a> RecordWriter<'a> {
 }
 
 fn import_stopped_error(code: ErrorCode, reason: &str) -> CliError {
-    CliError::new(code, format!("the import stopped: {reason}"))
-        .hint("some keys may be imported; run the command again, with --replace if it has --follow")
+    CliError::new(code, format!("the import stopped: {reason}")).hint(
+        "some keys may be imported; run the command again, with --replace and its range if it has \
+         --follow",
+    )
 }

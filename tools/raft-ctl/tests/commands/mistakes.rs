@@ -152,7 +152,8 @@ fn base_of_an_append_only_file_is_not_imported_alone() {
     let import = |name: &str, content: &[u8]| {
         let path = directory.path().join(name);
         fs::write(&path, content).unwrap();
-        let output = cluster.run(&["import", "--dry-run", path.to_str().unwrap()]);
+        let output =
+            cluster.run(&["import", "--dry-run", "--skip-unsupported", path.to_str().unwrap()]);
         let code = if output.stderr.contains("later writes") { 6 } else { 0 };
         output.expect_code(code).stderr
     };

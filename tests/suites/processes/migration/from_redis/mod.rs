@@ -225,7 +225,7 @@ fn follow_applies_each_write_once_despite_failovers_and_disconnects() {
     redis
         .execute("SINTERSTORE many many large:set; SET session 1 EX 3000; SET old 1 EX 2147483647");
     redis.wait_for_import(&gate, &mut import);
-    // While the import runs, it postpones each expiry by a year.
+    // While the import runs, it postpones each expiry by years.
     assert!(redis_query::<u64>(&mut gate.connect(), "TTL session").unwrap() > 30_000_000);
     writer.write(&mut redis.client, 100);
     import.signal(Signal::TERM);
@@ -240,15 +240,19 @@ fn follow_changes_neither_the_keys_nor_the_ttls_of_clients() {
     let (cluster, gate) = cluster_with_gate(&ClusterSpec::SINGLE_NODE);
     let mut redis = RedisServer::start(&cluster, "");
     for command in ["INCR balance", "RENAME session balance", "FLUSHALL"] {
-        redis.execute("FLUSHALL; SET session 1 EX 3000; SET balance 10");
+        redis.execute("FLUSHALL; SET session 1 EX 3000; SET balance 10; SET hits 1 EX 3000");
+        redis.execute("SET renewed 1 EX 3000");
         let mut import = redis.start_following(&cluster, &gate, " --replace --all");
         cluster.ctl("put balance 99");
         cluster.ctl("put licence 1 --ttl 200d");
+        cluster.ctl("incr hits");
+        cluster.ctl("ttl renewed 200d");
         redis.execute(command);
         import.expect_exit(1, &["\"balance\", but so has a client"]);
         assert_eq!(cluster.ctl("get balance"), "99\n");
-        assert!(redis_query::<i64>(&mut gate.connect(), "TTL licence").unwrap() > 199 * 86_400);
-        assert!(redis_query::<i64>(&mut gate.connect(), "TTL session").unwrap() < 3200);
+        let ttl = |key| redis_query::<i64>(&mut gate.connect(), &format!("TTL {key}")).unwrap();
+        assert!(["licence", "renewed"].map(ttl).iter().all(|ttl| *ttl > 199 * 86_400));
+        assert!(["session", "hits"].map(ttl).iter().all(|ttl| (1..3200).contains(ttl)));
     }
     let mut import = redis.start_following(&cluster, &gate, " --replace --all --overwrite");
     cluster.ctl("put balance 99");

@@ -65,7 +65,7 @@ impl EtcdClient {
             }
             RpcError::Permanent(reason) if reason.contains("compacted") => {
                 "turn off etcd's compaction during the migration, and run the import again with \
-                 --replace"
+                 --replace and its range"
             }
             RpcError::Permanent(_) => {
                 "log in with USER@ in the URL and RAFT_FROM_PASSWORD; --prefix reads fewer keys"

@@ -36,7 +36,8 @@ const ROUND_DURATION: Duration = Duration::from_millis(250);
 /// events every 100 ms, so a report is trusted only if none has followed for this long.
 const SETTLING_TIME: Duration = Duration::from_millis(500);
 
-const RESTART_HINT: &str = "the cluster lacks later changes; run the command again with --replace";
+const RESTART_HINT: &str =
+    "the cluster lacks later changes; run the command again with --replace and its range";
 
 struct EtcdWatcher<'a> {
     etcd: &'a mut EtcdSource,

@@ -1,12 +1,12 @@
 //! Postpones key expiry during `--follow`, and restores it afterwards.
 //!
 //! While Redis is being followed, only Redis may expire keys: the cluster lags behind, and could
-//! delete a key whose TTL Redis has just extended. So each expiry time is postponed by one year.
+//! delete a key whose TTL Redis has just extended. So each expiry time is postponed by 12 years.
 //! The original time can be computed from the stored one, so the import needs no list of the
 //! affected keys.
 //!
 //! [`restore_expiries`] scans the cluster's keys. For each of the import's own keys whose TTL looks
-//! postponed, it sends a *correction*: a `PEXPIREAT` with a time one year earlier.
+//! postponed, it sends a *correction*: a `PEXPIREAT` with the original time.
 
 use std::thread;
 use std::time::Duration;
@@ -26,14 +26,16 @@ use super::runner::BatchRunner;
 use crate::guard::{KeyState, WriteGuard};
 use crate::source::now_ms;
 
-/// A year.
-const POSTPONEMENT_MS: i64 = 365 * 24 * 3_600_000;
+const YEAR_MS: i64 = 365 * 24 * 3_600_000;
+
+/// This exceeds the TTLs that clients of the cluster are likely to set, including 10 years.
+const POSTPONEMENT_MS: i64 = 12 * YEAR_MS;
 
 /// A shorter TTL wasn't postponed: a client of the cluster set it.
-const MIN_POSTPONED_TTL_MS: i64 = POSTPONEMENT_MS / 2;
+const MIN_POSTPONED_TTL_MS: i64 = POSTPONEMENT_MS - YEAR_MS / 2;
 
 /// A longer TTL was clamped to the cluster's maximum, and is left unchanged.
-const MAX_POSTPONED_TTL_MS: i64 = MAX_TIME_TO_LIVE.as_millis() as i64 - POSTPONEMENT_MS / 2;
+const MAX_POSTPONED_TTL_MS: i64 = MAX_TIME_TO_LIVE.as_millis() as i64 - YEAR_MS / 2;
 
 const KEYS_PER_PAGE: u32 = 10_000;
 
@@ -136,7 +138,8 @@ impl PageCursor {
             self.next_key = page.keys.last().map(|last| successor(&last.key));
         }
         let mut corrections = Vec::new();
-        for key in page.keys.iter().filter(|key| guard.owns(key)) {
+        // A client that changes the value of an imported key may keep its postponed TTL.
+        for key in page.keys.iter().filter(|key| guard.owns(key) || guard.has_created(key)) {
             if let Some(ttl_ms) = original_ttl_ms(key, response.log_time) {
                 let name = Bytes::copy_from_slice(self.database.strip_prefix(&key.key));
                 let expires_at_ms = (wall_clock_ms + ttl_ms).to_string();

@@ -32,6 +32,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
 use raft_state::kv::KeyRange;
@@ -79,8 +80,10 @@ pub(super) fn open_file(
 ) -> Result<Box<dyn ImportSource>, CliError> {
     let databases = DatabaseFilter::All;
     let file = DumpFile::open(file, databases, ImportMode::Snapshot)?;
-    let missing_writes = aof::describe_missing_writes(path, file.is_aof_base());
-    let notices = Vec::from_iter(missing_writes.map(SourceItem::Unsupported));
+    if let Some(message) = aof::describe_missing_writes(path, file.is_aof_base()) {
+        return Err(CliError::new(ErrorCode::NotImportable, message).hint("nothing was written"));
+    }
+    let notices = Vec::new();
     Ok(Box::new(RedisSource { name, file, databases, notices, server: None, feed: None }))
 }
 
@@ -211,7 +214,7 @@ impl ImportSource for RedisSource {
         result.map_err(|error| {
             error.hint(
                 "the cluster lacks later writes: keep the clients at Redis, and import again with \
-                 --follow --replace",
+                 --follow, --replace and its range",
             )
         })
     }
@@ -224,7 +227,7 @@ impl ImportSource for RedisSource {
         }
         self.file.has_postponed_expiries = false;
         expiry::restore_expiries(self.databases, context, guard).map_err(|error| {
-            error.detail("keys with a time to live may not expire: import again, with --replace")
+            error.detail("keys with a time to live may not expire: import again, with --overwrite")
         })
     }
 

@@ -1,7 +1,7 @@
 //! Adapts a command from the replication stream so that the cluster can execute it.
 //!
 //! [`rewrite_command`] converts it to a supported form. Most importantly, it postpones each expiry
-//! time by a year, because only Redis may expire keys while it is being followed. [`split_command`]
+//! time, because only Redis may expire keys while it is being followed. [`split_command`]
 //! splits a command whose log entry would be too large.
 
 use bytes::Bytes;

@@ -3,5 +3,5 @@
 mod selector;
 mod writer;
 
-pub use selector::{ExportSelector, ExportedExpiry, ExportedState};
+pub use selector::{ExportSelector, ExportedExpiry, ExportedState, STAGING_DIGITS, STAGING_MARKER};
 pub use writer::ExportWriter;

@@ -12,6 +12,11 @@ use crate::output;
 /// The etcd lease id of a key without a lease.
 const NO_LEASE: i64 = 0;
 
+/// An import builds a large collection under a temporary key: the collection's key, this marker, and
+/// two 32-bit numbers in hexadecimal. Since it begins with the key, the user's permissions cover it.
+pub const STAGING_MARKER: &str = "~import-";
+pub const STAGING_DIGITS: usize = 16;
+
 /// Which state is exported.
 #[derive(Clone, Copy)]
 pub enum ExportedState {
@@ -38,7 +43,7 @@ enum Omission {
     Expired,
     /// The key is a lock or belongs to a session, so nobody would release it after an import.
     SessionOwned,
-    /// The key was only awaiting deletion.
+    /// The key was only awaiting deletion, or is the temporary key of an import.
     Absent,
 }
 
@@ -89,7 +94,7 @@ impl ExportSelector {
         let Some(KeyDeadline { time, session }) = &record.deadline else {
             return Ok(ExportedExpiry::default());
         };
-        if *time == KeyDeadline::ENDED {
+        if *time == KeyDeadline::ENDED || is_staging_key(record) {
             return Err(Omission::Absent);
         }
         let deadline = self.clock.at_log_time(*time).wall;
@@ -173,6 +178,14 @@ fn is_lock_key(key: &[u8], session: &[u8], lease: i64) -> bool {
     } else {
         last_segment == Some(format!("{lease:x}").as_bytes())
     }
+}
+
+fn is_staging_key(record: &TypedRecord) -> bool {
+    let split = record.key.split_last_chunk::<STAGING_DIGITS>();
+    record.collection().is_some()
+        && split.is_some_and(|(start, digits)| {
+            start.ends_with(STAGING_MARKER.as_bytes()) && digits.iter().all(u8::is_ascii_hexdigit)
+        })
 }
 
 fn format_keys(count: u64) -> String {

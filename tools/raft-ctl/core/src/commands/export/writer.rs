@@ -32,8 +32,9 @@ impl ExportWriter<'_> {
 
     pub fn write_record(&mut self, record: &[u8]) -> Result<(), CliError> {
         let Some((first, rest)) = record.split_first() else { return Ok(()) };
+        let is_first_record = self.buffer.is_empty();
         self.buffer.push(*first);
-        if self.buffer.len() >= BUFFER_BYTES {
+        if is_first_record || self.buffer.len() >= BUFFER_BYTES {
             self.flush()?;
         }
         self.buffer.extend_from_slice(rest);
