@@ -11,8 +11,8 @@ use raft_model::events::{CloseReason, GoodbyeReason};
 use raft_model::{Configuration, Member, MemberRole};
 
 use super::codes::{
-    FOREIGN_SESSION, HelloRejection, MEMORY_FULL, PERMISSION_DENIED, RejectionCause, RejectionCode,
-    UNKNOWN_USER, VOLUME_FULL, WRONG_STATE_MACHINE,
+    COMPARES_COLLECTION, FOREIGN_SESSION, HelloRejection, MEMORY_FULL, PERMISSION_DENIED,
+    RejectionCause, RejectionCode, UNKNOWN_USER, VOLUME_FULL, WRONG_STATE_MACHINE,
 };
 
 /// Precedes the text of a peer's goodbye frame in the reason for a closed connection.
@@ -54,6 +54,9 @@ impl RejectionCause {
                 (MEMORY_FULL, RejectionCause::MemoryFull),
                 (VOLUME_FULL, RejectionCause::VolumeFull),
             ],
+            RejectionCode::BadRequest => {
+                &[(COMPARES_COLLECTION, RejectionCause::ComparesCollection)]
+            }
             _ => &[],
         };
         let matching = prefixes.iter().find(|(prefix, _)| text.starts_with(prefix));

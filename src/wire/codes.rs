@@ -93,7 +93,8 @@ rejection_codes! {
     BadMembers 21 "bad_members" false
         "The requested membership is invalid; the text says why."
     ScanExpired 22 "scan_expired" true
-        "The scan took too long and its state was released; the text names the next key."
+        "The scan has stalled or retained too much memory, so its state was released. The text may \
+         name the next key."
 }
 
 /// The prefix of the rejection text if the client lacks a permission. The code is
@@ -116,6 +117,9 @@ pub const MEMORY_FULL: &str = "no memory is left for more data: ";
 /// still work.
 pub const VOLUME_FULL: &str = "the leader's disk is too small for more data: ";
 
+/// The prefix of a [`RejectionCode::BadRequest`] text if a command compares the value of a collection.
+pub const COMPARES_COLLECTION: &str = "the key holds a Redis collection";
+
 /// The prefix of an `unsupported` text if the request is meant for a different state machine.
 pub const WRONG_STATE_MACHINE: &str = "this cluster runs ";
 
@@ -136,6 +140,8 @@ pub enum RejectionCause {
     OtherMachine,
     /// The leader's volume has no space for more data. Deletions still work.
     VolumeFull,
+    /// The command compares the value of a key that holds a Redis collection.
+    ComparesCollection,
 }
 
 impl RejectionCause {
@@ -155,7 +161,8 @@ impl RejectionCause {
             | RejectionCause::MissingPermission => true,
             RejectionCause::MemoryFull
             | RejectionCause::OtherMachine
-            | RejectionCause::VolumeFull => false,
+            | RejectionCause::VolumeFull
+            | RejectionCause::ComparesCollection => false,
         }
     }
 }

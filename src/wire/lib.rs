@@ -71,7 +71,7 @@ pub use append::{SplitAppend, encode_append_header, split_append};
 pub use archive::{ArchiveState, ArchiverStatus};
 pub use bootstrap::{BootstrapReply, encode_bootstrap};
 pub use capture::{CaptureError, CaptureReader};
-pub use codes::VOLUME_FULL;
+pub use codes::{COMPARES_COLLECTION, VOLUME_FULL};
 pub use codes::{
     FOREIGN_SESSION, HelloRejection, MEMORY_FULL, PERMISSION_DENIED, RejectionCause, RejectionCode,
     UNKNOWN_USER, WRONG_STATE_MACHINE,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use raft_model::{Index, Term, Time};
 use raft_state::kv::{CommandRejection, Response};
 use raft_wire::cause_text::SUSPECTED_CRASH_PREFIX;
-use raft_wire::{HelloRejection, LeaderHint, RejectionCode, ReplyBody};
+use raft_wire::{HelloRejection, LeaderHint, RejectionCause, RejectionCode, ReplyBody};
 
 use super::ClientRequest;
 use super::call::CallAction;
@@ -453,7 +453,10 @@ impl RequestTracker {
         let (code, text) = match code {
             // A node can only fail to parse a well-formed request if it predates that kind of
             // request.
-            RejectionCode::BadRequest if self.request.is_known_well_formed() => {
+            RejectionCode::BadRequest
+                if self.request.is_known_well_formed()
+                    && RejectionCause::from_rejection(code, &text).is_none() =>
+            {
                 (RejectionCode::Unsupported, format!("the node runs an earlier version: {text}"))
             }
             _ => (code, text),

@@ -89,9 +89,10 @@ pub(super) fn prepare<D: Disk>(
     disk: &D,
     directory: &Path,
     can_resume: bool,
+    is_restoring: bool,
 ) -> Result<(), ExitReason> {
     if let OpenOutcome::Empty(_) = outcome {
-        check_no_foreign_data(&*machine, disk, directory, can_resume)?;
+        check_no_foreign_data(&*machine, disk, directory, can_resume, is_restoring)?;
     }
     if can_resume && machine.bookmark().map_err(machine_error_to_exit)?.is_some() {
         machine.enable_bookmark(incarnation(outcome));
@@ -132,6 +133,7 @@ fn check_no_foreign_data<D: Disk>(
     disk: &D,
     directory: &Path,
     can_resume: bool,
+    is_restoring: bool,
 ) -> Result<(), ExitReason> {
     // A node with an in-memory log leaves data behind at each exit, but never a bookmark.
     if !can_resume && has_bookmark(machine)? {
@@ -142,9 +144,9 @@ fn check_no_foreign_data<D: Disk>(
                 .to_owned(),
         ));
     }
-    // A directory that has cleared the state machine before may have begun to restore a backup.
     if !can_resume
-        || empty_hash::was_written(disk, directory).map_err(storage_error_to_exit)?
+        || empty_hash::may_have_written_machine(disk, directory, is_restoring)
+            .map_err(storage_error_to_exit)?
         || machine.is_empty().map_err(machine_error_to_exit)?
     {
         return Ok(());

@@ -212,7 +212,15 @@ fn open_and_recover<D: Disk>(
     let (outcome, resumed_state) =
         open_storage(&disk, directory, &options, &machine_type, make_sink, can_resume)?;
     if let Some(custom_instance) = machine_type.custom_machine() {
-        custom_machine::prepare(custom_instance, &outcome, &disk, directory, can_resume)?;
+        let is_restoring = backup.is_some();
+        custom_machine::prepare(
+            custom_instance,
+            &outcome,
+            &disk,
+            directory,
+            can_resume,
+            is_restoring,
+        )?;
     }
     let has_resumed = resumed_state.is_some();
     let (data_dir, report) = match outcome {

@@ -25,10 +25,16 @@ pub fn read<D: Disk>(disk: &D, directory: &Path) -> Result<Option<u128>, Storage
     Ok(u128::from_str_radix(&String::from_utf8_lossy(&bytes), 16).ok())
 }
 
-/// Whether the hash was ever written, even if it has since been quarantined with the directory's
-/// other files.
-pub fn was_written<D: Disk>(disk: &D, directory: &Path) -> Result<bool, StorageError> {
+/// Whether a node whose directory has no log may have written its state machine's data: before its
+/// log was quarantined, or in an earlier attempt at the restore that it now repeats.
+pub fn may_have_written_machine<D: Disk>(
+    disk: &D,
+    directory: &Path,
+    is_restoring: bool,
+) -> Result<bool, StorageError> {
     let names = disk.list(directory).map_err(StorageError::disk("list", directory))?;
     let quarantine = DirectoryLayout::new(directory).quarantine;
-    Ok(names.iter().any(|name| name == FILE_NAME || directory.join(name) == quarantine))
+    Ok(names
+        .iter()
+        .any(|name| is_restoring && name == FILE_NAME || directory.join(name) == quarantine))
 }

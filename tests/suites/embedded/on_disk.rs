@@ -123,8 +123,8 @@ fn new_node_takes_a_machine_with_an_empty_snapshot_for_empty() {
     let error = start("the only copy").err().unwrap();
     assert!(error.code == 78 && error.text.contains("Machine::is_empty"), "{error}");
     start("").unwrap().shut_down().unwrap();
-    // The node still has no log, but the machine is now its own.
-    start("a part of a backup").unwrap().shut_down().unwrap();
+    // The node still has no log from which it could rebuild the machine.
+    assert_eq!(start("copied in after a trial").err().unwrap().code, 78);
 }
 
 #[test]

@@ -49,7 +49,9 @@ pub(crate) fn check(cli: &Cli, is_given: impl Fn(&str) -> bool) -> Result<(), St
 fn first_unlisted_endpoint(global: &GlobalArgs) -> Option<&String> {
     let first = global.endpoints.first()?;
     // A pipe can be read only once, and the command needs it.
-    if global.config.as_ref()?.metadata().is_ok_and(|metadata| !metadata.is_file()) {
+    let file = global.config.as_ref()?;
+    if file.metadata().is_ok_and(|metadata| !metadata.is_file()) && file.as_os_str() != "/dev/null"
+    {
         return Some(first);
     }
     // The command itself reports an unusable file.

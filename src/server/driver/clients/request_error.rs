@@ -10,7 +10,8 @@ use raft_consensus::{MembershipChangeError, RaftError};
 use raft_model::{DecodeError, Index, NodeId, Term};
 use raft_state::machine::command::InvalidCommandError;
 use raft_wire::{
-    LeaderHint, MEMORY_FULL, RejectionCode, VOLUME_FULL, WRONG_STATE_MACHINE, encode_rejection,
+    COMPARES_COLLECTION, LeaderHint, MEMORY_FULL, RejectionCode, VOLUME_FULL, WRONG_STATE_MACHINE,
+    encode_rejection,
 };
 
 use super::denial::Denial;
@@ -40,7 +41,7 @@ pub enum RequestError {
     WrongMachine { actual: String, expected: String },
     /// `key` is escaped.
     #[error(
-        "the key \"{key}\" holds a Redis collection, which has no value to compare; nothing was \
+        "{COMPARES_COLLECTION}, which has no value to compare: \"{key}\"; nothing was \
          changed: compare its version instead"
     )]
     ComparesCollection { key: String },

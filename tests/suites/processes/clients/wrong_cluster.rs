@@ -86,6 +86,24 @@ fn client_is_pinned_to_cluster_bootstrapped_after_it_connected() {
 }
 
 #[test]
+fn snapshot_save_does_not_take_the_later_snapshot_of_another_cluster() {
+    let [cluster, mut other] =
+        [(); 2].map(|()| Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE));
+    // The other cluster gets the higher term and index.
+    other.node(1).shut_down();
+    other.start_node(1);
+    (0..10).for_each(|number| drop(other.ctl(&format!("put other{number} 1"))));
+    other.ctl("snapshot trigger");
+    cluster.ctl("put mine 1");
+    let [first, second] = [&cluster, &other].map(|it| std::net::SocketAddr::from(it.address(1)));
+    if cluster.try_ctl(&format!("snapshot save file --endpoints {first},{second}")).code == 0 {
+        assert_contains(&cluster.ctl("snapshot show file --keys"), &["mine"]);
+    } else {
+        assert!(!cluster.directory().join("file").exists());
+    }
+}
+
+#[test]
 fn configured_cluster_id_keeps_ctl_and_gate_off_other_cluster() {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     let original_config = cluster.config();

@@ -7,6 +7,7 @@ use raft_state::kv::{
     Action, Comparand, CompareOp, Condition, ExpectedState, Operation, TransactionBuilder,
 };
 use raft_test_cluster::harness::{ClusterSpec, assert_contains, run};
+use raft_wire::RejectionCause;
 
 use crate::gate::etcd::EtcdClient;
 use crate::gate::{cluster_with_gate, redis_query};
@@ -16,7 +17,7 @@ const EMPTY: ExpectedState<'_> = ExpectedState::Value(b"");
 #[track_caller]
 fn assert_rejected<T>(result: Result<T, ClientError>) {
     let Err(error @ ClientError::Refused(_)) = result else { panic!("it wasn't rejected") };
-    assert_contains(&error.to_string(), &["holds a Redis collection"]);
+    assert_eq!(error.cause(), Some(RejectionCause::ComparesCollection), "{error}");
 }
 
 #[test]

@@ -309,8 +309,8 @@ pub enum Command {
     /// Compare the state of the nodes
     ///
     /// Every node keeps a running hash of its keys, values and sessions. Nodes that have applied
-    /// the same entry must have equal hashes. Exit code 1 if any differ, 4 if none could be
-    /// compared.
+    /// the same entry must have equal hashes. Exit code 1 if any differ, 4 if several nodes
+    /// were asked and none could be compared.
     Hash(HashArgs),
     /// Take, list and save snapshots, and read their files
     #[command(subcommand)]

@@ -31,6 +31,9 @@ pub struct ElectArgs {
     pub name: OsString,
     /// Value that other clients see once this candidate is elected
     pub candidate: Option<OsString>,
+    /// Accept a CANDIDATE that looks like a file or standard input, such as @NAME or -
+    #[arg(long)]
+    pub literal: bool,
     #[command(flatten)]
     pub options: LockOptions,
 }

@@ -376,6 +376,9 @@ fn refine_rejection(code: RejectionCode, text: &str) -> Option<(ErrorCode, &'sta
     if cause == RejectionCause::OtherMachine {
         return Some((ErrorCode::Unsupported, "use the client of the program that the nodes run"));
     }
+    if cause == RejectionCause::ComparesCollection {
+        return Some((ErrorCode::WrongType, "`raft-ctl get --json KEY` shows its version"));
+    }
     if cause == RejectionCause::VolumeFull {
         return Some((
             ErrorCode::DiskFull,

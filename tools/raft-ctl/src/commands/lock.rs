@@ -49,6 +49,11 @@ pub(crate) fn run_elect(
 ) -> Result<Exit, CliError> {
     match &args.candidate {
         Some(candidate) => {
+            let source = input::ValueSource::from_argument(candidate, args.literal, "");
+            if !matches!(source, Ok(input::ValueSource::Argument(_))) {
+                return Err(CliError::usage("CANDIDATE isn't read from a file; nothing was sent")
+                    .hint("write \"$(cat FILE)\", or add --literal for the text itself"));
+            }
             acquire_and_run(&args.name, candidate.as_encoded_bytes(), &args.options, context, out)
         }
         None if args.options.command.is_empty() => print_elected(&args.name, context, out),

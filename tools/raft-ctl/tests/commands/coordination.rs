@@ -463,3 +463,14 @@ fn command_can_prompt_on_terminal_regardless_of_stdin() {
     assert_eq!(child.wait().unwrap().code(), Some(130), "Ctrl-C should interrupt the command");
     assert_eq!(cluster.run_ok("scan l/ --keys-only"), "", "the lock should be released");
 }
+
+#[test]
+fn candidate_that_looks_like_a_file_needs_literal() {
+    let cluster = FakeCluster::start(NodeBehavior::Healthy);
+    for candidate in ["-", "@/dev/null"] {
+        cluster
+            .run(&["elect", "e", candidate, "--", "true"])
+            .expect_code(2)
+            .expect_stderr("--literal");
+    }
+}

@@ -137,8 +137,8 @@ const fn takes_snapshot(args: &SnapshotSaveArgs) -> bool {
     !args.existing && args.index.is_none()
 }
 
-/// Selects the snapshot at the given index, or else the newest, which must not be older than
-/// `triggered`.
+/// Selects the snapshot at the given index, or `triggered`, or else the newest. A node that
+/// `--node` selects may have skipped `triggered`, and have a later one.
 fn select_snapshot(
     args: &SnapshotSaveArgs,
     triggered: Option<RetainedSnapshot>,
@@ -147,6 +147,8 @@ fn select_snapshot(
     let inventory = &SnapshotInventory::query(context)?;
     let triggered_index = triggered.map(|triggered| triggered.id.last.index);
     let newest_index = inventory.snapshots().map(|(_, snapshot)| snapshot.id.last.index).max();
+    // A later index may be another cluster's. Only a selected node is known to be in the leader's.
+    let newest_index = newest_index.filter(|_| triggered.is_none() || context.fixed_endpoints);
     let Some(index) = args.index.map(Index).or(newest_index.max(triggered_index)) else {
         return Err(no_snapshot_error(inventory, None));
     };
