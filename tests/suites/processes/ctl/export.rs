@@ -150,7 +150,7 @@ fn import_of_an_export_has_no_locks_and_nothing_becomes_permanent() {
     put_in_session(&cluster, &lease_session_name(0x2a), "election/2a");
     // The export runs while the lock is held.
     let export = |options: &str| {
-        let inner = cluster.ctl_command(&format!("export {options}"));
+        let inner = cluster.ctl_command(format!("export {options}").trim_end());
         let mut lock = cluster.ctl_command("lock job --");
         let output = run(lock.arg(inner.get_program()).args(inner.get_args()));
         assert_contains(&output.stderr, &["left out 2 keys of locks"]);
