@@ -46,6 +46,8 @@ events! {
         ClusterReplaced "cluster_replaced" Error [detail, reason];
         /// The cluster's log has become shorter.
         ClusterEmptied "cluster_emptied" Error [before, detail, index];
+        /// The cluster's name differs from the name in raft.ini, so the gate rejects all requests.
+        OtherCluster "other_cluster" Error [detail, expected];
         /// The file descriptor limit allows too few connections.
         FewDescriptors "few_descriptors" Warn [detail];
         /// The operating system couldn't accept a connection.

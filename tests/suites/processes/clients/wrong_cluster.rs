@@ -149,7 +149,7 @@ fn name_that_was_set_keeps_all_clients_off_other_cluster() {
             let error = EtcdClient::connect(&gate).call("kv/deleterange", r#"{"key":"b3duZXI="}"#);
             error.contains("the name of this cluster")
         });
-        gate.process.wait_for_output("the name of this cluster");
+        gate.process.wait_for_outputs(&["other_cluster", "the name of this cluster"]);
     }
     for client in library_clients {
         let error = client.join().unwrap().unwrap_err();

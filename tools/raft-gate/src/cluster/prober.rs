@@ -3,15 +3,16 @@
 //! A *probe* is a linearizable read followed by a request for the leader's status. Its results go
 //! into [`ClusterInfo`]. The [`audit`] events of the gate travel over the same connection.
 
+use std::mem;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raft_client::{Client, ClientAuth, ClientError, Options};
+use raft_client::{Client, ClientAuth, ClientError, Options, RejectionReason};
 use raft_model::Configuration;
 use raft_model::feature_level::{MIN_FEATURE_LEVEL, UPGRADE_ADVICE};
-use raft_wire::{Consistency, StatusReply};
+use raft_wire::{Consistency, HelloRejection, StatusReply};
 
 use super::anonymous_admin::AdminCheck;
 use super::data_loss::DataLossDetector;
@@ -45,6 +46,7 @@ struct Prober {
     timeout: Duration,
     /// The availability that was logged last. Only changes are logged.
     last_logged: Option<Availability>,
+    has_logged_other_name: bool,
     data_loss_detector: DataLossDetector,
     /// `None` if all clients must log in.
     admin_check: Option<AdminCheck>,
@@ -75,6 +77,7 @@ impl Prober {
             client: Client::from_setup(options.with_auth(auth)),
             auth: auth.clone(),
             last_logged: None,
+            has_logged_other_name: false,
             data_loss_detector: DataLossDetector::default(),
             admin_check: (!requires_login).then(AdminCheck::default),
         }
@@ -131,6 +134,7 @@ impl Prober {
             Ok(read_index) => self.data_loss_detector.on_probe_success(read_index),
             Err(error) => {
                 self.data_loss_detector.on_probe_error(&error);
+                self.log_other_name(&error);
                 return Err(error);
             }
         }
@@ -139,6 +143,7 @@ impl Prober {
 
     fn handle_success(&mut self, leader_status: &StatusReply) {
         self.cluster.health.record_success();
+        self.has_logged_other_name = false;
         if leader_status.feature_level > 0 {
             self.log_available_cluster(leader_status);
         }
@@ -158,6 +163,17 @@ impl Prober {
         {
             gate_event!(ClusterWaits; reason:% = error);
             self.last_logged = Some(availability);
+        }
+    }
+
+    fn log_other_name(&mut self, error: &ClientError) {
+        if let ClientError::Refused(rejection) = error
+            && let RejectionReason::Door { code: HelloRejection::WRONG_NAME, text } =
+                &rejection.reason
+            && !mem::replace(&mut self.has_logged_other_name, true)
+        {
+            let expected = self.client.options().cluster.as_deref().unwrap_or_default();
+            gate_event!(OtherCluster; expected, detail = text);
         }
     }
 
