@@ -2,6 +2,9 @@
 
 use crate::{ByteReader, DecodeError};
 
+/// The user who gets a cluster's first client certificate, and is its first admin.
+pub const ADMIN_USER: &str = "admin";
+
 /// The maximum length of a user or role name, in bytes. A name must fit into a DNS label in a
 /// certificate.
 pub const MAX_NAME_BYTES: u8 = 58;

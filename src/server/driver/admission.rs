@@ -133,6 +133,7 @@ impl Driver {
         let Driver { consensus, clients, log, replica, .. } = self;
         if kind == EntryKind::PERMISSIONS {
             authorize_enabling(consensus, clients, replica, rules.client, command.bytes)?;
+            self.access.check_disabling(command.bytes)?;
         } else {
             replica.check_against_data(consensus, log, command.bytes)?;
         }

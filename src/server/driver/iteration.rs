@@ -78,6 +78,7 @@ impl Driver {
         self.admit_waiting_writes()
             || self.replica.request_read_index(&mut self.consensus)
             || self.propose_clock_offset()
+            || self.enable_required_permissions()
             // Replicate and persist. Frames go first, because they have to cross the network.
             || self.consensus.flush_peers()
             || self.write_log()
@@ -133,6 +134,12 @@ impl Driver {
     /// pending.
     fn propose_clock_offset(&mut self) -> bool {
         self.can_propose() && self.log.propose_clock_offset(&mut self.consensus)
+    }
+
+    fn enable_required_permissions(&mut self) -> bool {
+        self.access.is_closed(&self.replica)
+            && self.can_propose()
+            && self.access.enable_permissions(&mut self.consensus, &mut self.log, &self.replica)
     }
 
     fn write_log(&mut self) -> bool {

@@ -33,6 +33,11 @@ impl Driver {
         self.access.ignore_permissions();
     }
 
+    /// Makes the node serve no client while permissions are off, and turn them on if it leads.
+    pub const fn require_permissions(&mut self) {
+        self.access.require_permissions();
+    }
+
     /// Records the permission changes that were found in the log at startup.
     pub fn set_permission_entries(&mut self, entries: PermissionEntries) {
         self.access.init_from_log(&self.consensus, entries);

@@ -25,6 +25,7 @@ const UNREADY_CODES: &[HealthCode] = &[
     HealthCode::CommitStalled,
     HealthCode::WritesBlocked,
     HealthCode::ClientsFull,
+    HealthCode::PermissionsOff,
     HealthCode::Replaying,
 ];
 
@@ -175,6 +176,7 @@ impl Driver {
             capacity.memory_problem(consensus, replica),
             clients.health_problem(),
             replica.replay_problem(),
+            access.closed_problem(consensus, replica),
         ];
         problems.extend(access.health_problems());
         problems.extend([

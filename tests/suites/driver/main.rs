@@ -33,6 +33,7 @@ mod permissions;
 mod preferred_leader;
 mod reads;
 mod reply_memory;
+mod required_permissions;
 mod restarts;
 mod scans;
 mod serde_machine;

@@ -79,6 +79,14 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<IniSettings>] = &[
               works either way.",
     },
     KeySpec {
+        name: "RequirePermissions",
+        default: KeyDefault::Text("False"),
+        kind: ValueKind::Bool(|ini| &mut ini.requires_permissions),
+        doc: "Keeps [permissions](../how-to/permissions.md#set-up) on. While they are off, as in a \
+              new cluster, the node serves no client, and the leader makes the user `admin` an \
+              admin and turns them on. That user needs a certificate or a token.",
+    },
+    KeySpec {
         name: "MaxFeatureLevel",
         default: KeyDefault::Absent("no limit"),
         kind: ValueKind::Text {

@@ -285,7 +285,7 @@ fn user_at_address(user: &str, address: &str) -> String {
 }
 
 /// Describes a permission change, for example `user_add ann: root, billing`.
-fn describe_permission_change(change: &PermissionChange<'_>) -> String {
+pub(super) fn describe_permission_change(change: &PermissionChange<'_>) -> String {
     let mut text = change.name().to_owned();
     if let Some(subject) = change.subject() {
         text += &format!(" {subject}");

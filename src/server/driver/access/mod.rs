@@ -7,6 +7,7 @@
 //! requests for logs and snapshots still succeed.
 
 mod audit;
+mod required;
 mod rules;
 mod run_author;
 
@@ -20,6 +21,7 @@ use raft_wire::{Consistency, IntendedAction, RequestBody};
 
 use self::audit::AuditState;
 pub(crate) use self::audit::{RejectionCounts, audit_download, audit_download_chunk, audit_read};
+use self::required::{closed_error, is_served_while_closed};
 pub use self::rules::authorize;
 use self::rules::authorize_intent;
 pub(crate) use self::run_author::RunAuthor;
@@ -33,6 +35,8 @@ use super::replica::Replica;
 pub(crate) struct AccessControl {
     /// Whether this node skips all permission checks (`--ignore-permissions`).
     is_bypassed: bool,
+    /// Whether permissions must always be on (`RequirePermissions`).
+    is_required: bool,
     /// The last log entries that change users and roles.
     permission_entries: PermissionEntries,
     /// The permissions that open watches and scans were last checked against.
@@ -91,10 +95,11 @@ impl AccessControl {
 
 /// Authorization.
 impl AccessControl {
-    /// Whether permissions are enabled, or may be enabled by state that this node hasn't applied.
+    /// Whether permissions are enabled or required, or may be enabled by unapplied state.
     fn needs_authorization(&self, replica: &Replica) -> bool {
         let state = replica.common_state();
         state.permissions().is_enabled()
+            || self.is_required
             || self.has_unapplied_changes(state.applied().index)
             || replica.is_loading_in_place()
     }
@@ -112,6 +117,9 @@ impl AccessControl {
             return Ok(());
         }
         let requester = clients.requester(client, replica.common_state().permissions());
+        if self.is_closed(replica) && !is_served_while_closed(&requester, request) {
+            return Err(closed_error(consensus, replica));
+        }
         let may_be_stale = self.may_be_stale(replica, request);
         authorize(&requester, request, replica.machine()).map_err(|error| match error {
             AuthorizeError::Denied(_)
@@ -170,6 +178,10 @@ impl AccessControl {
         if may_be_stale && is_leader_only(request) {
             return Err(RequestError::PermissionsChanging);
         }
+        if self.is_closed(replica) {
+            let error = closed_error(consensus, replica);
+            return if is_leader_only(request) { Err(error) } else { Ok(true) };
+        }
         // Enforce permissions as soon as the log may hold an unapplied entry that enables them.
         let may_be_enabled =
             may_be_stale && state.applied().index < self.permission_entries.last_enabling;
@@ -221,6 +233,7 @@ impl AccessControl {
             return Err(RequestError::LoadingSnapshot);
         }
         let is_unrestricted = !replica.common_state().permissions().is_enabled()
+            && !self.is_required
             && !self.has_unapplied_changes(replica.common_state().applied().index);
         if is_unrestricted || self.is_bypassed {
             return Ok(());

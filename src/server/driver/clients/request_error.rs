@@ -72,6 +72,16 @@ pub enum RequestError {
          the nodes"
     )]
     PermissionsNeedLeader,
+    #[error(
+        "the node has RequirePermissions, and waits for the leader to turn permissions on; nothing \
+         was done: try again in a moment"
+    )]
+    PermissionsNotEnabled,
+    #[error(
+        "permissions stay on, because the node has RequirePermissions; nothing was changed: remove \
+         that key from raft.ini on all hosts, and restart the nodes first"
+    )]
+    PermissionsRequired,
     #[error("the user's rights have changed")]
     RightsChanged,
 
@@ -274,6 +284,7 @@ impl RequestError {
             | Self::WrongTerm { .. }
             | Self::QueryFailed(_)
             | Self::AdminRequestFailed(_)
+            | Self::PermissionsRequired
             | Self::SnapshotUnrestorable(_)
             | Self::NoVacancy => RejectionCode::BadRequest,
             Self::WrongMachine { .. }
@@ -281,6 +292,7 @@ impl RequestError {
             | Self::FeatureLevelTooLow { .. }
             | Self::ResponseTooNew => RejectionCode::Unsupported,
             Self::PermissionsChanging
+            | Self::PermissionsNotEnabled
             | Self::Replaying
             | Self::RightsChanged
             | Self::NotCommittedYet

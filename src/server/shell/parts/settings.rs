@@ -68,6 +68,9 @@ impl NodeSettings {
     pub(crate) fn configure_driver(&self, driver: &mut Driver, memory: &MemoryLimit) {
         driver.set_limits(self.limits(memory));
         driver.set_max_archive_age(self.ini.max_archive_age);
+        if self.ini.requires_permissions {
+            driver.require_permissions();
+        }
         if self.ignore_permissions {
             driver.ignore_permissions();
         }
