@@ -174,6 +174,9 @@ fn command_traits(command: &Command, global: &GlobalArgs) -> CommandTraits {
             | MembersCommand::Replace(_)
             | MembersCommand::Set(_),
         ) => CommandTraits { prompts: true, ..CHANGE },
+        Command::Init(_) | Command::Host(_) => {
+            CommandTraits { reads_config: true, has_dry_run: true, ..OFFLINE }
+        }
         Command::Tls(command) => tls_traits(command),
         Command::Snapshot(SnapshotCommand::Ls) => ONLINE,
         Command::Snapshot(SnapshotCommand::Trigger | SnapshotCommand::Save(_)) => CHANGE,

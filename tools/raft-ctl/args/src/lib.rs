@@ -18,6 +18,7 @@ mod explain;
 mod export;
 mod global;
 mod help;
+mod hosts;
 mod import_export;
 mod key_value;
 mod lock;
@@ -54,6 +55,7 @@ pub use explain::ExplainArgs;
 pub use export::{ExportArgs, ExportFormat};
 pub use global::{Consistency, GlobalArgs, OutputFormat};
 pub use help::help_command;
+pub use hosts::{Host, HostCommand, InitArgs};
 pub use import_export::ImportArgs;
 pub use key_value::{
     CasArgs, DeleteArgs, GetArgs, HistoryArgs, IncrementArgs, KeyRangeArgs, PutArgs, ScanArgs,
@@ -303,6 +305,16 @@ pub enum Command {
     /// Waits until another node is the leader. Writes continue while that node catches up, and are
     /// then delayed while it stores the rest (normally up to half an election timeout) and is elected.
     TransferLeader(TransferArgs),
+    /// Set up a new cluster with TLS, permissions and an admin
+    ///
+    /// Writes into the current directory: raft.ini, tls/ with the CA and the credentials of the
+    /// user admin, and node-N/ for each host. Copy node-N to its host, and run `raft -c raft.ini
+    /// -n N` in it. No host gets the key of the CA or of admin. If any of these files exists,
+    /// nothing is written.
+    Init(InitArgs),
+    /// Write the directory for an added or replaced host
+    #[command(subcommand)]
+    Host(HostCommand),
     /// Issue, renew and revoke certificates
     #[command(subcommand)]
     Tls(TlsCommand),

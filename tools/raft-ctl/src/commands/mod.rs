@@ -107,6 +107,8 @@ pub(crate) fn run(
         Command::Events(args) => events::run(args, cli.global, out),
         Command::Explain(args) => explain::run(args, cli.global, out),
         Command::Report(args) => report::run(args, cli.global, out),
+        Command::Init(args) => tls::hosts::run_init(args, &cli.global, out),
+        Command::Host(command) => tls::hosts::run_host(command, &cli.global, out),
         Command::Tls(command) => tls::run(command, &cli.global, out),
         Command::Shell(args) => shell::run(args, &cli.global),
         Command::Completions(args) => generate::run_completions(args, out),

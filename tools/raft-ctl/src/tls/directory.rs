@@ -247,7 +247,7 @@ impl TlsDirectory {
     }
 
     /// Writes a file atomically and durably.
-    fn write_file(
+    pub(crate) fn write_file(
         &self,
         path: &Path,
         text: &str,

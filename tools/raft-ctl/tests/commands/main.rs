@@ -13,6 +13,7 @@ mod escaped_keys;
 mod failures;
 mod foreign_files;
 mod hints;
+mod init;
 mod inspection;
 mod mistakes;
 mod notices;

@@ -9,14 +9,12 @@ use std::time::Duration;
 use raft_client::tls::CertificateSubject;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::output::{BOLD, Output, styled};
+use raft_model::names::ADMIN_USER;
 use raft_ops::config::TlsMode;
 
 use super::ClusterPki;
 use super::display::{self, CertificateJson};
 use crate::tls::{CA_STEM, CLIENT_STEM, CertificateAuthority, IfExists, Subject};
-
-/// The user that gets the first client certificate.
-const ADMIN_USER: &str = "admin";
 
 pub(super) fn run(
     validity: Duration,
@@ -29,10 +27,10 @@ pub(super) fn run(
     let nodes =
         pki.config.nodes.iter().map(|node| pki.member_subject(CertificateSubject::Node(node.id)));
     let nodes: Vec<Subject> = nodes.collect::<Result<_, _>>()?;
-    let admin = pki.member_subject(CertificateSubject::User(ADMIN_USER.to_owned()))?;
+    let admin = admin_subject(pki)?;
     let node_subjects = nodes.into_iter().map(|node| (node.file_stem(), node));
     let mut missing_subjects = Vec::new();
-    for (stem, subject) in node_subjects.chain([(CLIENT_STEM.to_owned(), admin)]) {
+    for (stem, subject) in node_subjects.chain([admin]) {
         if directory.read_certificates(&stem)?.is_none() {
             missing_subjects.push((stem, subject));
         }
@@ -43,13 +41,8 @@ pub(super) fn run(
         // Create a CA only if there are no certificates: existing ones would be useless with a CA
         // that didn't sign them.
         let authority = if directory.list_stems()?.is_empty() {
-            let key = directory.create_key(CA_STEM, IfExists::Fail)?;
-            let authority =
-                CertificateAuthority::create(&pki.config.cluster.name, key, ca_validity)?;
-            let certificate = &authority.certificate;
-            directory.write_certificates(CA_STEM, slice::from_ref(certificate), IfExists::Fail)?;
-            issued.push(CertificateJson::new(CA_STEM, Some(certificate), directory));
-            directory.init_revocations(&authority)?;
+            let authority = create_authority(ca_validity, pki)?;
+            issued.push(CertificateJson::new(CA_STEM, Some(&authority.certificate), directory));
             authority
         } else {
             directory.load_unexpired_authority()?
@@ -64,6 +57,29 @@ pub(super) fn run(
         }
         (true, false) => print_next_steps(pki, out),
     }
+}
+
+/// The certificate of the user `admin`, with its file stem.
+pub(super) fn admin_subject(pki: &ClusterPki) -> Result<(String, Subject), CliError> {
+    let subject = pki.member_subject(CertificateSubject::User(ADMIN_USER.to_owned()))?;
+    Ok((CLIENT_STEM.to_owned(), subject))
+}
+
+/// Writes a new CA, and its empty revocation list.
+pub(super) fn create_authority(
+    validity: Duration,
+    pki: &ClusterPki,
+) -> Result<CertificateAuthority, CliError> {
+    let directory = &pki.directory;
+    let key = directory.create_key(CA_STEM, IfExists::Fail)?;
+    let authority = CertificateAuthority::create(&pki.config.cluster.name, key, validity)?;
+    directory.write_certificates(
+        CA_STEM,
+        slice::from_ref(&authority.certificate),
+        IfExists::Fail,
+    )?;
+    directory.init_revocations(&authority)?;
+    Ok(authority)
 }
 
 /// Prints which files each host needs, and what to do next.
