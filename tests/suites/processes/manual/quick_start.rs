@@ -124,7 +124,9 @@ fn readme_and_tutorial_work_on_one_host() {
     let output = host.run_commands(&format!("cd /\n{next_commands}"));
     assert_eq!(output.lines().filter(|line| *line == "hello").count(), 2, "{output}");
 
-    let blocks = shell_blocks(README);
+    // tutorial.py runs the section with three hosts.
+    let sections = README.split("\n## ").filter(|text| !text.starts_with("Run it on three hosts"));
+    let blocks: Vec<&str> = sections.flat_map(shell_blocks).collect();
     let ["tools/run\n", "cargo test --no-fail-fast\n", usage_blocks @ ..] = &blocks[..] else {
         panic!("the README's commands have changed: {blocks:?}")
     };

@@ -1,6 +1,7 @@
 """Runs the commands of docs/guide/tutorials/tutorial.md from "Three hosts" on. It needs root.
 
 Before the tutorial stops its nodes, this also runs its continuation in docs/guide/how-to/gates.md.
+It first runs the README's section with three hosts, and adds and replaces a host as in membership.md.
 
     python3 tests/suites/processes/manual/tutorial.py target/debug
 
@@ -21,11 +22,13 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[4]
 TUTORIAL = ROOT / "docs/guide/tutorials/tutorial.md"
 GATES = ROOT / "docs/guide/how-to/gates.md"
+README = ROOT / "README.md"
+MEMBERSHIP = ROOT / "docs/guide/how-to/membership.md"
 DEADLINE_SECONDS = 600
 
 BEFORE = r"""
 homes=$PWD
-hosts=(10.0.0.{1,2,3})
+hosts=(10.0.0.{1..5})
 mount -t tmpfs tmpfs /run
 ip link set lo up
 ip link add switch up type bridge
@@ -60,13 +63,41 @@ kill $(jobs -p); wait
 set -v
 """
 
+# These pages assume that the programs are installed.
+INSTALLED = r"""
+(
+PATH=$PWD/target/release:$PATH
+{init}
+is_voter() {{ raft-ctl members ls --json | python3 -c '
+import json, sys
+status = json.load(sys.stdin)
+sys.exit(bool(status["change"]) or status["voters_up"] != 4
+         or all(member["address"] != sys.argv[1] for member in status["members"]))' $1:3111; }}
+{add}
+until is_voter 10.0.0.4; do sleep 0.1; done
+kill -9 $(ip netns pids 10.0.0.3)
+{replace}
+until is_voter 10.0.0.5; do sleep 0.1; done
+for n in 3 4; do
+  expect "$(raft-ctl -n $n get greeting)" hello
+done
+expect_part "$(! ssh 10.0.0.4 'cd node-4; raft-ctl -n 4 get greeting')" "permission denied"
+expect_part "$(! raft-ctl user disable 2>&1)" RequirePermissions
+)
+for host in "${{hosts[@]}}"; do
+  while pids=$(ip netns pids $host); [ -n "$pids" ]; do kill -9 $pids || true; sleep 0.1; done
+  rm -r "$homes/$host"/node-*
+done
+"""
+
 AFTER = """
 for host in "${hosts[@]}"; do
   while [ -n "$(ip netns pids $host)" ]; do sleep 0.1; done
 done
 expect "$(ss -Hltn)" ""
 # With the nodes down and no name to compare, only its address gives the first part's data away.
-grep -v '^Name' hosts.ini >unnamed.ini
+cd ..
+grep -v '^Name' example/raft.ini | sed 's,^Mode.*,&\\nDirectory = example/tls,' >unnamed.ini
 expect_part "$(raft-ctl -c unnamed.ini -n 3 log verify 2>&1)" "its node had the address"
 """
 
@@ -77,15 +108,24 @@ def expect_output(line: re.Match[str]) -> str:
     return f'printed=$({command}); {check} "$printed" {shlex.quote(line[3])}'
 
 
+def section(page: Path, heading: str) -> str:
+    _, rest = page.read_text().split(f"\n## {heading}\n")
+    return rest.split("\n## ")[0]
+
+
+def shell_blocks(text: str) -> list[str]:
+    blocks = re.findall(r"```(\w*)\n(.*?)```", text, re.DOTALL)
+    for language, block in blocks:
+        assert language == "sh", f"this block wouldn't be tested:\n{block}"
+    return [block for _, block in blocks]
+
+
 def commands() -> str:
-    _, tutorial = TUTORIAL.read_text().split("\n## Three hosts\n")
-    steps, stop = tutorial.split("\n### Stop\n")
-    _, gates = GATES.read_text().split("\n## Try it on three hosts\n")
-    text = steps + gates.split("\n## ")[0] + stop
-    script = ""
-    for language, block in re.findall(r"```(\w*)\n(.*?)```", text, re.DOTALL):
-        assert language in ("ini", "sh"), f"this block wouldn't be tested:\n{block}"
-        script += block if language == "sh" else f"echo {shlex.quote(block)} >hosts.ini\n"
+    (init,) = shell_blocks(section(README, "Run it on three hosts"))
+    add, replace = shell_blocks(section(MEMBERSHIP, "Hosts that init has set up"))
+    steps, stop = section(TUTORIAL, "Three hosts").split("\n### Stop\n")
+    script = INSTALLED.format(init=init, add=add, replace=replace)
+    script += "".join(shell_blocks(steps + section(GATES, "Try it on three hosts") + stop))
     script, checks = re.subn(r"(?m)^(.*?) +# (prints|shows|fails with) (.*)$", expect_output, script)
     assert checks, "the page names no output"
     return script
@@ -105,7 +145,7 @@ def main() -> None:
         try:
             subprocess.run(command, cwd=homes, env=variables, timeout=DEADLINE_SECONDS, check=True)
         except subprocess.SubprocessError:
-            for log in sorted(Path(homes).glob("*/*.log")):
+            for log in sorted(Path(homes).glob("10.*/**/*.log")):
                 print(f"== {log.relative_to(homes)}\n{log.read_text()}")
             sys.exit("error: the last command failed or timed out")
 
