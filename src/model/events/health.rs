@@ -104,6 +104,8 @@ text_enum! {
         // Security
         /// The node lets every client do everything.
         PermissionsIgnored = "permissions_ignored",
+        /// The node has `RequirePermissions`, and serves no client because permissions are off.
+        PermissionsOff = "permissions_off",
         /// The node's certificate or its CA expires soon, or has expired.
         CertificateEnds = "certificate_ends",
         /// The node couldn't load changed certificate files, and still uses the previous ones.

@@ -15,8 +15,8 @@ const VARIABLES: [&str; 3] = ["RAFT_CONFIG", "RAFT_ENDPOINTS", NODES_VARIABLE];
 /// the option with this clap id is on the command line.
 pub(crate) fn check(cli: &Cli, is_given: impl Fn(&str) -> bool) -> Result<(), String> {
     let global = &cli.global;
-    // `tls` contacts no node, so only the file selects its cluster.
-    let connects = !matches!(cli.command, Command::Tls(_));
+    // These contact no node, so only the file selects their cluster.
+    let connects = !matches!(cli.command, Command::Init(_) | Command::Host(_) | Command::Tls(_));
     if !changes_cluster(cli) || (connects && is_given("endpoints")) {
         return Ok(());
     }

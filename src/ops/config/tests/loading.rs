@@ -84,6 +84,7 @@ RecentBytes = 128MiB
 NodeCount = 3
 AutoJoin = on
 FormCluster = off
+RequirePermissions = on
 MaxFeatureLevel = 13
 MaxArchiveAge = 5m
 [Storage]
@@ -353,7 +354,7 @@ fn effective_config_reports_value_origins() {
     let loaded = parse("etc/raft.ini", text.as_bytes(), &overrides, variables).unwrap();
     let effective = loaded.effective();
     for expected in [
-        "[Cluster]\nDebug = False\n; etc/raft.ini:2\nName = 5%%\nAutoJoin = False\nFormCluster = True\nElectionTimeout = 500ms\n",
+        "[Cluster]\nDebug = False\n; etc/raft.ini:2\nName = 5%%\nAutoJoin = False\nFormCluster = True\nRequirePermissions = False\nElectionTimeout = 500ms\n",
         "\n; MinLogSize = 64MiB\n; environment RAFT_SNAPSHOT_LOGRATIO\nLogRatio = 8\n",
         "\n; --set Client.RequestTimeout=250\nRequestTimeout = 250ms\n",
         "\n[Node.A]\nLabel = A\nId = 1\n; etc/raft.ini:8\nHost = 127.0.0.1\n; --port 4000\nPort = \

@@ -2,6 +2,7 @@
 
 mod check;
 mod display;
+pub(super) mod hosts;
 mod init;
 mod issue;
 mod renew;
@@ -57,6 +58,7 @@ pub(crate) fn run(
         TlsCommand::Revoke { names } => revoke::run(names, &pki, out)?,
         TlsCommand::Show => return show::run(&pki, out),
     }
+    hosts::update_directories(&pki);
     Ok(Exit::Success)
 }
 
