@@ -310,7 +310,8 @@ pub enum Command {
     /// Writes into the current directory: raft.ini, tls/ with the CA and the credentials of the
     /// user admin, and node-N/ for each host. Copy node-N to its host, and run `raft -c raft.ini
     /// -n N` in it. No host gets the key of the CA or of admin. If any of these files exists,
-    /// nothing is written.
+    /// nothing is written. A host that is given by name listens on all IPv4 addresses; for IPv6,
+    /// change its Listen to ::.
     Init(InitArgs),
     /// Write the directory for an added or replaced host
     #[command(subcommand)]

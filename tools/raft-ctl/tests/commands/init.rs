@@ -93,7 +93,7 @@ fn hosts_get_only_their_own_keys_and_follow_renewals() {
     assert!(config.contains("Host = db2.example.com\nPort = 4000\nListen = 0.0.0.0\n"), "{config}");
     assert!(config.ends_with("Host = fd00::3\nPort = 3111\n"), "{config}");
     let users = workstation.run("tls show", 0);
-    assert_eq!((users.matches("user admin").count(), users.matches("user gate").count()), (1, 3));
+    assert_eq!((users.matches("user admin").count(), users.matches("user host").count()), (1, 3));
     for line in ["tls show", "tls renew --new-key", "tls revoke client-2", "tls renew ca"] {
         workstation.run(line, 0);
         (1..=3).for_each(|id| workstation.assert_current(id));
@@ -133,7 +133,9 @@ fn added_and_replaced_hosts_keep_edits_and_get_no_revoked_key() {
     let three_nodes = workstation.read("raft.ini");
     assert!(workstation.run("host add 10.0.0.4", 0).contains("node-1/raft.ini differs"));
     workstation.run("host replace 2 10.0.0.5", 0);
-    assert!(workstation.read("raft.ini").contains("Host = 10.0.0.5\nPort = 4000\n\n"));
+    assert!(
+        workstation.read("raft.ini").contains("Host = 10.0.0.5\nPort = 4000\nListen = 0.0.0.0\n")
+    );
     assert_eq!(workstation.read("node-1/raft.ini"), edited);
     (2..=4).for_each(|id| workstation.assert_current(id));
 
@@ -144,6 +146,7 @@ fn added_and_replaced_hosts_keep_edits_and_get_no_revoked_key() {
     workstation.assert_current(5);
 
     fs::remove_file(workstation.path("tls/ca.key")).unwrap();
-    workstation.run("host replace 1", 0);
+    assert!(workstation.run("host replace 1", 0).contains("kept as node-1/raft.ini.old"));
+    fs::remove_file(workstation.path("node-1/raft.ini.old")).unwrap();
     workstation.assert_current(1);
 }

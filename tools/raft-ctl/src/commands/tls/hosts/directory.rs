@@ -7,7 +7,7 @@
 //! node-N/tls/     ca.pem, revoked.pem, node-N.pem, node-N.key, client.pem, client.key
 //! ```
 //!
-//! A host's `client.*` are `client-N.*` in the cluster's `tls`. They name the user `gate`, whom the
+//! A host's `client.*` are `client-N.*` in the cluster's `tls`. They name the user `host`, whom the
 //! cluster doesn't have: enough to connect, and to pass on the logins of clients. Each host has its
 //! own key, so that it can be revoked alone.
 
@@ -23,8 +23,9 @@ use raft_model::NodeId;
 use crate::commands::tls::ClusterPki;
 use crate::tls::{CA_STEM, CLIENT_STEM, IfExists, REVOKED_STEM, Subject};
 
-/// The user in the client certificates of all hosts. Sentinel needs all gates to have the same.
-const GATE_USER: &str = "gate";
+/// The user in the client certificates of all hosts. Sentinel needs all gates to have the same. It
+/// isn't `gate`, to whom a restored backup is likely to give rights.
+const GATE_USER: &str = "host";
 
 pub(super) struct HostDirectory<'a> {
     pki: &'a ClusterPki,

@@ -54,7 +54,19 @@ RequireLogin = True
         self.set(&section, "Port", Some(&host.port.unwrap_or(default_port).to_string()));
         // Debian resolves a host's own name to a loopback address, which no peer could reach.
         let is_name = host.name != "localhost" && host.name.parse::<IpAddr>().is_err();
-        self.set(&section, "Listen", is_name.then_some("0.0.0.0"));
+        // A wildcard still fits the new host, which may be behind NAT or have only IPv6.
+        let listen = self.get(&section, "Listen").and_then(|value| value.parse::<IpAddr>().ok());
+        if !listen.is_some_and(|address| address.is_unspecified()) {
+            self.set(&section, "Listen", is_name.then_some("0.0.0.0"));
+        }
+    }
+
+    fn get(&self, section: &str, key: &str) -> Option<&str> {
+        let lines = self.0.lines().skip_while(|line| section_name(line) != Some(section)).skip(1);
+        let mut body = lines.take_while(|line| section_name(line).is_none());
+        let entry =
+            body.find(|line| key_name(line).is_some_and(|k| k.eq_ignore_ascii_case(key)))?;
+        Some(entry.split_once(['=', ':'])?.1.trim())
     }
 
     /// Sets or removes a key. A missing section is appended.

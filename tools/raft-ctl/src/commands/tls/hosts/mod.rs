@@ -7,7 +7,7 @@ mod summary;
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use raft_ctl_args::{GlobalArgs, Host, HostCommand, InitArgs};
 use raft_ctl_core::codes::ErrorCode;
@@ -154,10 +154,23 @@ pub(crate) fn run_host(
     };
     let new = ClusterFile::parse(path, text, global)?;
     let host = HostDirectory::new(&new.pki, id);
+    check_default_paths(&new)?;
+    let has_changed = new.text != old.text;
+    let is_edited = fs::read_to_string(host.config_path()).is_ok_and(|text| text != old.text.0);
     issue_missing_certificates(&host, validity, &new.pki)?;
     host.write_credentials()?;
+    if is_edited {
+        let (copy, saved) = (host.config_path(), host.config_path().with_extension("ini.old"));
+        let (text, mode) = read_with_mode(&copy)?;
+        new.pki.directory.write_file(&saved, &text, mode, IfExists::Replace)?;
+        print_note(&format!(
+            "{} differed from {}, and is kept as {}: repeat the edits that the host needs",
+            copy.display(),
+            path.display(),
+            saved.display()
+        ));
+    }
     new.write_to(&host.config_path(), IfExists::Replace)?;
-    let has_changed = new.text != old.text;
     if has_changed {
         new.write_to(path, IfExists::Replace)?;
         update_copies(&old, &new, &host)?;
@@ -166,6 +179,19 @@ pub(crate) fn run_host(
     let is_replacement = matches!(command, HostCommand::Replace { .. });
     Summary::new(&new, &[id]).print_for_new_host(is_replacement, has_changed, out)?;
     Ok(Exit::Success)
+}
+
+/// Fails unless a node with this raft.ini finds the files in its host's directory.
+fn check_default_paths(file: &ClusterFile) -> Result<(), CliError> {
+    let keys = ["Directory", "Ca", "Certificate", "Key", "Revoked"];
+    let Some(key) = keys.into_iter().find(|key| file.loaded.is_set("Tls", key)) else {
+        return Ok(());
+    };
+    Err(CliError::usage(format!(
+        "{} sets {key} in [Tls], unlike that of `init`",
+        file.path.display()
+    ))
+    .hint("nothing was written: use `raft-ctl tls issue`, and copy the files yourself"))
 }
 
 /// Returns the id of the new node, and a raft.ini that lists it.
@@ -204,24 +230,25 @@ fn move_node(
     Ok((node.id, text))
 }
 
-/// Issues the certificates that a host lacks. Fails if one that it has is revoked.
+/// Issues the certificates that a host lacks. Fails if one that it has is revoked or expired.
 fn issue_missing_certificates(
     host: &HostDirectory<'_>,
     validity: Duration,
     pki: &ClusterPki,
 ) -> Result<(), CliError> {
     let revocations = pki.directory.read_revocations()?.unwrap_or_default();
-    let (mut missing, mut revoked) = (Vec::new(), Vec::new());
+    let (mut missing, mut unusable) = (Vec::new(), Vec::new());
     for (stem, subject) in host.subjects()? {
         match pki.directory.read_certificates(&stem)? {
             None => missing.push((stem, subject)),
-            Some(chain) if revocations.contains(&chain[0]) => revoked.push(stem),
+            Some(chain) if revocations.contains(&chain[0]) => unusable.push(stem),
+            Some(chain) if chain[0].not_after < SystemTime::now() => unusable.push(stem),
             Some(_) => {}
         }
     }
-    if !revoked.is_empty() {
-        return Err(CliError::usage("the host's certificates are revoked")
-            .hint(format!("run {} first; nothing was written", pki.suggest("renew", &revoked))));
+    if !unusable.is_empty() {
+        return Err(CliError::usage("the host's certificates are revoked or have expired")
+            .hint(format!("run {} first; nothing was written", pki.suggest("renew", &unusable))));
     }
     // The CA's key may be kept elsewhere, unless it is needed.
     if !missing.is_empty() {
