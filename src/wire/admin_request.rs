@@ -21,6 +21,7 @@ const TAG_ANNOUNCE_GATE: u8 = 71;
 const TAG_ARCHIVER_REPORT: u8 = 72;
 const TAG_PEER_STATE: u8 = 73;
 const TAG_DATA_AGE: u8 = 74;
+const TAG_CERTIFICATES: u8 = 75;
 
 /// What follows `TAG_ARCHIVE`.
 const ARCHIVE_RESERVED: [u8; 17] = [0; 17];
@@ -74,6 +75,12 @@ pub enum AdminRequest {
     /// Gets the node's [`DataAge`](super::DataAge). It is rejected whenever a stale read would be.
     #[doc(hidden)]
     DataAge,
+    /// Gets the node's [`CertificateReport`](super::CertificateReport).
+    #[doc(hidden)]
+    Certificates {
+        /// Whether to list the certificates of the connected clients too.
+        with_clients: bool,
+    },
 }
 
 /// An action for which a client wants to check its permission.
@@ -146,6 +153,10 @@ impl AdminRequest {
             }
             AdminRequest::PeerState => out.put_u8(TAG_PEER_STATE),
             AdminRequest::DataAge => out.put_u8(TAG_DATA_AGE),
+            AdminRequest::Certificates { with_clients } => {
+                out.put_u8(TAG_CERTIFICATES);
+                out.put_bool(*with_clients);
+            }
             AdminRequest::Clients => out.put_u8(TAG_CLIENTS),
             AdminRequest::ObservedAddresses => out.put_u8(TAG_OBSERVED_ADDRESSES),
             AdminRequest::AnnounceGate(announcement) => {
@@ -186,6 +197,9 @@ impl AdminRequest {
             }
             TAG_PEER_STATE => AdminRequest::PeerState,
             TAG_DATA_AGE => AdminRequest::DataAge,
+            TAG_CERTIFICATES => {
+                AdminRequest::Certificates { with_clients: reader.bool("whether to list clients")? }
+            }
             TAG_CLIENTS => AdminRequest::Clients,
             TAG_OBSERVED_ADDRESSES => AdminRequest::ObservedAddresses,
             TAG_ANNOUNCE_GATE => AdminRequest::AnnounceGate(GateAnnouncement::decode(&mut reader)?),
@@ -245,7 +259,8 @@ mod tests {
         };
         let requests =
             requests.chain([AdminRequest::ArchiverReport(status), AdminRequest::PeerState]);
-        let requests = requests.chain([AdminRequest::DataAge]);
+        let requests = requests
+            .chain([AdminRequest::DataAge, AdminRequest::Certificates { with_clients: true }]);
         for request in requests.chain([None, Some("info,wire=debug"), Some("")].map(log_levels)) {
             let mut bytes = Vec::new();
             request.encode(&mut bytes);

@@ -41,6 +41,7 @@ mod archive;
 mod bootstrap;
 mod capture;
 pub mod cause_text;
+mod certificate_report;
 mod codes;
 mod data_age;
 mod error;
@@ -71,6 +72,7 @@ pub use append::{SplitAppend, encode_append_header, split_append};
 pub use archive::{ArchiveState, ArchiverStatus};
 pub use bootstrap::{BootstrapReply, encode_bootstrap};
 pub use capture::{CaptureError, CaptureReader};
+pub use certificate_report::{CertificateReport, ClientGroup};
 pub use codes::VOLUME_FULL;
 pub use codes::{
     FOREIGN_SESSION, HelloRejection, MEMORY_FULL, PERMISSION_DENIED, RejectionCause, RejectionCode,

@@ -283,6 +283,7 @@ impl MessageSummary {
             Ok(AdminRequest::ObservedAddresses) => "sightings",
             Ok(AdminRequest::PeerState) => "peer_state",
             Ok(AdminRequest::DataAge) => "data_age",
+            Ok(AdminRequest::Certificates { .. }) => "certificates",
             Ok(AdminRequest::AnnounceGate(_)) => "roster",
             Err(_) => return summary,
         };

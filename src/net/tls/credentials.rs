@@ -35,6 +35,10 @@ pub struct Credentials {
     /// The configuration for outbound connections.
     client_config: Arc<ClientConfig>,
     certificate: Option<Certificate>,
+    /// The local certificate and its intermediate CAs.
+    chain: Arc<[CertificateDer<'static>]>,
+    /// The trusted CAs.
+    cas: Arc<[CertificateDer<'static>]>,
     validity: Validity,
     /// Verifies the certificates of inbound connections.
     client_verifier: Arc<dyn ClientCertVerifier>,
@@ -101,6 +105,7 @@ impl Credentials {
                 .with_file(&files.ca),
         };
         let certificate = identity.as_ref().map(|identity| identity.certificate.clone());
+        let chain = identity.iter().flat_map(|identity| identity.chain.clone()).collect();
         let server_config = identity.as_ref().map(|identity| {
             identity.build_server_config(&provider, NODE_TLS_VERSIONS, client_verifier.clone())
         });
@@ -110,6 +115,8 @@ impl Credentials {
             server_config,
             client_config,
             certificate,
+            chain,
+            cas: cas.into(),
             validity,
             client_verifier,
             name_rules,
@@ -163,6 +170,20 @@ impl Credentials {
     #[must_use]
     pub const fn certificate(&self) -> Option<&Certificate> {
         self.certificate.as_ref()
+    }
+
+    /// The local certificate, followed by its intermediate CAs.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn chain(&self) -> &[CertificateDer<'static>] {
+        &self.chain
+    }
+
+    /// The trusted CAs.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cas(&self) -> &[CertificateDer<'static>] {
+        &self.cas
     }
 
     /// Checks that the peer's certificate is still acceptable, for a session that may predate these

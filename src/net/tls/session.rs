@@ -11,6 +11,7 @@ use std::time::SystemTime;
 use raft_ops::config::CertificateNames;
 use rustls::pki_types::CertificateDer;
 use rustls::{Connection, ServerConfig, ServerConnection};
+use webpki::EndEntityCert;
 
 use super::certificate::Certificate;
 use super::error::TlsError;
@@ -115,8 +116,18 @@ impl TlsSession {
     }
 
     /// The certificate chain that the peer sent, leaf first.
-    pub(super) fn peer_certificates(&self) -> Option<&[CertificateDer<'static>]> {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn peer_certificates(&self) -> Option<&[CertificateDer<'static>]> {
         self.tls.peer_certificates()
+    }
+
+    /// The encoded name of the CA that has signed the peer's certificate.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn peer_issuer(&self) -> Option<Vec<u8>> {
+        let leaf = EndEntityCert::try_from(self.peer_certificates()?.first()?).ok()?;
+        Some(leaf.issuer().to_vec())
     }
 
     /// Allows only `len` more bytes without application data.

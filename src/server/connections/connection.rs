@@ -128,6 +128,8 @@ pub(crate) struct Connection<S> {
 pub(crate) struct TrafficStats {
     /// The number of client requests.
     pub(crate) request_count: u64,
+    /// When the latest client request arrived.
+    pub(crate) last_request_at: Option<Time>,
     /// The bytes that this node has read and written, excluding TLS overhead.
     pub(crate) bytes_in: u64,
     pub(crate) bytes_out: u64,

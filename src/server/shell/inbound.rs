@@ -343,6 +343,7 @@ impl<I: Io> Server<I> {
                     serving.driver.append_buffered_writes(self.now, client, reader, max_count);
                 self.budget.count_requests(count);
                 connection.traffic.request_count += count as u64;
+                connection.traffic.last_request_at = Some(self.now);
                 // What made the driver decline one write usually holds for the next ones too.
                 tries_direct_path = count > 0;
                 continue;
@@ -353,6 +354,7 @@ impl<I: Io> Server<I> {
             };
             self.budget.count_requests(1);
             connection.traffic.request_count += 1;
+            connection.traffic.last_request_at = Some(self.now);
             match frame.decode()? {
                 DecodedFrame::Request(request) => {
                     if connection.is_over_limit && is_data_request(&request.body) {

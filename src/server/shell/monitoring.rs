@@ -15,6 +15,7 @@ use raft_wire::{
 };
 
 use super::Server;
+use super::parts::certificate_report::{add_clients, certificate_report};
 use super::parts::observed_addresses::observed_addresses;
 use super::parts::phase::NodePhase;
 use crate::connections::connection::{ConnectionId, ConnectionStage};
@@ -69,6 +70,13 @@ impl<I: Io> Server<I> {
             )
             .into()),
             AdminRequest::PeerState => Ok(self.encode_peer_state()),
+            AdminRequest::Certificates { with_clients } => {
+                let mut report = certificate_report(self.tls.credentials());
+                if *with_clients {
+                    add_clients(&mut report, &self.connections, client, self.now);
+                }
+                Ok(report.encode())
+            }
             _ => self.io.handle_admin_request(admin_request),
         };
         // Add the statistics that only the shell has, and log a change of log levels.
@@ -139,8 +147,8 @@ impl<I: Io> Server<I> {
         lines
     }
 
-    /// Replies to a request while the node has no cluster. Only `ping`, `status` and `events`
-    /// succeed, and `events` is rejected for a token that the node can't verify.
+    /// Replies to a request while the node has no cluster. Only `ping`, `status`, `events` and
+    /// `certificates` succeed, and the last two are rejected for a token that the node can't verify.
     pub(super) fn reply_before_bootstrap(&mut self, id: ConnectionId, request: &Request) -> Reply {
         let is_verified = self
             .connections
@@ -151,7 +159,9 @@ impl<I: Io> Server<I> {
             RequestBody::Status => {
                 Some(ReplyBody::Status(Box::new(self.status_before_bootstrap())))
             }
-            RequestBody::Read { query, .. } if is_verified => self.handle_events_query(query),
+            RequestBody::Read { query, .. } if is_verified => {
+                self.handle_query_before_bootstrap(query)
+            }
             _ => None,
         };
         let body = body.unwrap_or_else(|| {
@@ -161,13 +171,18 @@ impl<I: Io> Server<I> {
         Reply { id: request.id, body }
     }
 
-    /// Responds to a query for the node's events. Returns `None` for any other query.
-    fn handle_events_query(&mut self, query: &[u8]) -> Option<ReplyBody> {
-        let admin_request = AdminRequest::decode(query).ok()?;
-        matches!(admin_request, AdminRequest::Events { .. }).then_some(())?;
-        let response = self.io.handle_admin_request(&admin_request).ok()?.into();
+    /// Responds to a query for the node's events or certificates. Returns `None` for any other query.
+    fn handle_query_before_bootstrap(&mut self, query: &[u8]) -> Option<ReplyBody> {
+        let response = match AdminRequest::decode(query).ok()? {
+            request @ AdminRequest::Events { .. } => self.io.handle_admin_request(&request).ok()?,
+            // The node has no data yet, so no client depends on it.
+            AdminRequest::Certificates { .. } => {
+                certificate_report(self.tls.credentials()).encode()
+            }
+            _ => return None,
+        };
         let (read_index, log_time, heard_ago) = (Index::ZERO, LogTime(0), None);
-        Some(ReplyBody::Answer { read_index, log_time, heard_ago, answer: response })
+        Some(ReplyBody::Answer { read_index, log_time, heard_ago, answer: response.into() })
     }
 
     pub(super) fn status_before_bootstrap(&self) -> StatusReply {

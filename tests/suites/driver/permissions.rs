@@ -233,9 +233,12 @@ fn doc_name(request: &RequestBody) -> &'static str {
                 AdminRequest::LogLevels { .. } => "log-level SPEC",
                 AdminRequest::CheckPermission(_) => "--dry-run",
                 AdminRequest::AuditReport(_) => "a gate's report of refusals",
-                AdminRequest::Archive => "health",
+                AdminRequest::Archive | AdminRequest::Certificates { with_clients: false } => {
+                    "health"
+                }
                 AdminRequest::ArchiverReport(_) => "backup follow",
                 AdminRequest::Clients => "top",
+                AdminRequest::Certificates { .. } => "tls revoke ca",
                 AdminRequest::ObservedAddresses
                 | AdminRequest::PeerState
                 | AdminRequest::DataAge => "status",
@@ -329,6 +332,7 @@ fn example_requests() -> Vec<RequestBody> {
         AdminRequest::Events { from: 0 },
         get_log_levels,
         AdminRequest::Clients,
+        AdminRequest::Certificates { with_clients: true },
         AdminRequest::ObservedAddresses,
         AdminRequest::DataAge,
         AdminRequest::AnnounceGate(Default::default()),
@@ -336,6 +340,7 @@ fn example_requests() -> Vec<RequestBody> {
         AdminRequest::CheckPermission(IntendedAction::Transfer),
         AdminRequest::AuditReport(Vec::new()),
         AdminRequest::Archive,
+        AdminRequest::Certificates { with_clients: false },
         AdminRequest::ArchiverReport(Default::default()),
     ];
     requests.extend(admin_requests.map(|admin_request| RequestBody::Read {
@@ -379,7 +384,7 @@ fn required_permissions_match_the_documentation() {
 fn monitor_and_backup_permit_only_their_own_requests() {
     let machine = machine_with_users();
     for (user, expected) in [
-        ("watcher", &["snapshot ls", "events", "log-level", "top"][..]),
+        ("watcher", &["snapshot ls", "events", "log-level", "top", "tls revoke ca"][..]),
         ("saver", &["repair", "snapshot trigger", "snapshot ls", "snapshot save", "backup follow"]),
     ] {
         let is_allowed =

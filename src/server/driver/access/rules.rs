@@ -109,13 +109,16 @@ fn authorize_query(
         let require_monitor = |action| requester.require_privilege(Privilege::Monitor, action);
         return match AdminRequest::decode(query)? {
             AdminRequest::Events { .. } => require_monitor("read the events of nodes"),
-            AdminRequest::Clients => require_monitor("list the clients of nodes"),
+            AdminRequest::Clients | AdminRequest::Certificates { with_clients: true } => {
+                require_monitor("list the clients of nodes")
+            }
             AdminRequest::LogLevels { set: None } => require_monitor("see what nodes log"),
             AdminRequest::LogLevels { .. } => {
                 authorize_intent(requester, &IntendedAction::SetLogLevels, machine)
             }
             AdminRequest::Archive
             | AdminRequest::ObservedAddresses
+            | AdminRequest::Certificates { .. }
             | AdminRequest::PeerState
             | AdminRequest::DataAge => Ok(()),
             AdminRequest::ArchiverReport(_) => {

@@ -4,6 +4,7 @@
 
 pub(super) mod authentication;
 pub(super) mod budget;
+pub(super) mod certificate_report;
 pub(super) mod clock_monitor;
 pub(super) mod connection_table;
 pub(super) mod join_policy;
