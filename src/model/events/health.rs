@@ -108,6 +108,8 @@ text_enum! {
         CertificateEnds = "certificate_ends",
         /// The node couldn't load changed certificate files, and still uses the previous ones.
         CertificatesNotLoaded = "certificates_not_loaded",
+        /// The running nodes don't all trust the same CAs.
+        CasDiffer = "cas_differ",
         /// The certificate that `raft-ctl` uses, or its CA, expires soon.
         ClientCertificateEnds = "client_certificate_ends",
 

@@ -238,9 +238,11 @@ fn running_cluster_switches_to_external_ca_without_failed_requests() {
     run_shell(&cluster, &guide.issue_certs);
     reload_all_under_load(&mut cluster);
     ctl(&cluster, "--cert company/client.pem user ls");
+    assert_ctl_fails(&cluster, "tls revoke ca", 2, &["would no longer be accepted", "--keep"]);
+    run_shell(&cluster, "cp tls/ca.pem company/both.pem");
+    ctl(&cluster, "tls revoke ca --keep company/root.pem");
     let (_, names) = guide.settings.split_once("require\n").expect("the names follow the mode");
     cluster.write_config(&format!("{original_config}{names}"));
-    run_shell(&cluster, "cp tls/ca.pem company/both.pem; cp company/root.pem tls/ca.pem");
     reload_all_under_load(&mut cluster);
 
     stop.store(true, Ordering::Relaxed);

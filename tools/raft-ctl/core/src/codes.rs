@@ -162,6 +162,8 @@ codes! {
         "A node is using the data directory; nothing was changed."
     NotLost "not_lost" SafetyCheck "error"
         "A majority has survived, or a supposedly lost node responds; nothing was changed."
+    RotationUnsafe "rotation_unsafe" SafetyCheck "error"
+        "A step of a CA rotation could lock out a node or client; nothing was written."
     NoPlan "no_plan" SafetyCheck "error"
         "The data directories are inconsistent with each other; nothing was changed."
     PlanChanged "plan_changed" SafetyCheck "error"

@@ -1,5 +1,6 @@
 //! `health`: report whether anything in the cluster needs attention.
 
+mod certificates;
 mod peers;
 
 use std::collections::BTreeMap;
@@ -23,6 +24,8 @@ use raft_model::events::HealthCode::{self, BackupOld, Lagging};
 use raft_storage::FileSystemType;
 use raft_wire::{HealthReason, StatusReply, StatusRole};
 use serde::Serialize;
+
+use self::certificates::{ClusterCertificates, NodeCasJson};
 
 /// Slower syncs delay every write, and come close to an election timeout.
 const SLOW_SYNC_THRESHOLD: Duration = Duration::from_millis(250);
@@ -59,6 +62,8 @@ struct HealthJson<'a> {
     healthy: bool,
     reasons: &'a [HealthIssue],
     tls: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    certificates: Vec<NodeCasJson>,
     #[serde(skip_serializing_if = "Option::is_none")]
     max_feature_level: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -75,7 +80,8 @@ pub(crate) fn run(
     out: &mut Output,
 ) -> Result<Exit, CliError> {
     let cluster = ClusterStatus::query_settled(context)?;
-    let mut issues = all_issues(&cluster, context);
+    let certificates = ClusterCertificates::query(&cluster, context);
+    let mut issues = collect_issues(&cluster, &certificates, context);
     issues.extend(args.backups.as_deref().and_then(check_backups));
     let is_healthy = issues.is_empty();
     let archive_age = archive_age(&cluster, context);
@@ -87,6 +93,7 @@ pub(crate) fn run(
             healthy: is_healthy,
             reasons: &issues,
             tls,
+            certificates: certificates.to_json(),
             max_feature_level: feature_level_cap(&cluster),
             archive_age_seconds,
         })?;
@@ -105,6 +112,9 @@ pub(crate) fn run(
     }
     if let Some(age) = archive_age.filter(|_| !out.is_json()) {
         out.print_line(format!("age of the continuous backup: {}", output::format_duration(age)))?;
+    }
+    if !out.is_json() {
+        certificates.describe().iter().try_for_each(|line| out.print_wrapped(line, 2))?;
     }
     print_reminders(&cluster, context, out)?;
     Ok(if is_healthy { Exit::Success } else { Exit::NegativeResult })
@@ -177,7 +187,16 @@ pub(super) fn format_issue(issue: &HealthIssue) -> String {
 /// The cluster's issues, followed by those of the local host, where other programs may use the same
 /// client certificate as this command.
 pub(super) fn all_issues(cluster: &ClusterStatus, context: &Context) -> Vec<HealthIssue> {
+    collect_issues(cluster, &ClusterCertificates::query(cluster, context), context)
+}
+
+fn collect_issues(
+    cluster: &ClusterStatus,
+    certificates: &ClusterCertificates,
+    context: &Context,
+) -> Vec<HealthIssue> {
     let mut issues = cluster_issues(cluster, &context.command_prefix());
+    issues.extend(certificates.issues());
     let validity = context.auth.validity();
     if let Some(message) = validity.and_then(|validity| validity.warning(SystemTime::now())) {
         issues.push(HealthIssue::new(HealthCode::ClientCertificateEnds, None, message));

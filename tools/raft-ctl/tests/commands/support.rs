@@ -18,9 +18,9 @@ use raft_state::kv::{
 use raft_test_cluster::fake;
 use raft_wire::RejectionCode::Unsupported;
 use raft_wire::{
-    AdminRequest, Consistency, DataAge, HelloRejection, MEMORY_FULL, PERMISSION_DENIED,
-    RejectionCode, ReplyBody, Request, RequestBody, RetainedSnapshot, StatusReply, StatusRole,
-    WRONG_STATE_MACHINE,
+    AdminRequest, CertificateReport, Consistency, DataAge, HelloRejection, MEMORY_FULL,
+    PERMISSION_DENIED, RejectionCode, ReplyBody, Request, RequestBody, RetainedSnapshot,
+    StatusReply, StatusRole, WRONG_STATE_MACHINE,
 };
 mod process;
 use fake::{FakeNode, Reaction};
@@ -356,6 +356,9 @@ impl NodeState {
         } else if AdminRequest::decode(query) == Ok(AdminRequest::DataAge) {
             // The fake knows no bound. The tests with real nodes cover that.
             out.extend(DataAge::default().encode());
+        } else if let Ok(AdminRequest::Certificates { .. }) = AdminRequest::decode(query) {
+            // The tests with real nodes cover certificates.
+            out.extend(CertificateReport::default().encode());
         } else if AdminRequest::matches_tag(query) {
             out.extend(
                 self.handle_admin_request(&AdminRequest::decode(query).unwrap()).into_bytes(),

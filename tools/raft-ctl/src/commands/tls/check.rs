@@ -17,13 +17,15 @@ use serde::Serialize;
 
 use super::ClusterPki;
 use super::display::CertificateJson;
-use crate::tls::{CA_STEM, Certificate, REVOKED_STEM, Subject};
+use crate::tls::{CA_STEM, Certificate, REVOKED_STEM, Subject, describe_ca};
 
 /// A certificate and the problems found with it.
 #[derive(Serialize)]
 pub(super) struct CertificateStatusJson {
     #[serde(flatten)]
     pub(super) certificate: CertificateJson,
+    /// The name of the CA that the certificate comes from, or that it belongs to.
+    pub(super) ca: Option<String>,
     pub(super) problems: Vec<String>,
 }
 
@@ -172,6 +174,8 @@ struct CertificateChecker<'a> {
     pki: &'a ClusterPki,
     /// ca.pem and revoked.pem.
     shared_files: tls::TlsFiles,
+    /// The certificates in ca.pem.
+    cas: Vec<Certificate>,
     /// The distinct errors in the shared files. Loading a leaf certificate may add one.
     shared_errors: Vec<LoadError>,
 }
@@ -180,7 +184,8 @@ impl<'a> CertificateChecker<'a> {
     fn new(pki: &'a ClusterPki) -> CertificateChecker<'a> {
         let shared_files = tls::TlsFiles { own: None, ..tls::TlsFiles::for_client(&pki.settings) };
         let shared_errors = Credentials::load(&shared_files).err().into_iter().collect();
-        CertificateChecker { pki, shared_files, shared_errors }
+        let cas = read_certificates(&shared_files.ca);
+        CertificateChecker { pki, shared_files, cas, shared_errors }
     }
 
     /// Checks the certificate of a node, a user or a gate.
@@ -206,7 +211,8 @@ impl<'a> CertificateChecker<'a> {
         let mut certificate = CertificateJson::new(&leaf.stem, chain.first(), directory);
         certificate.file = directory.display_path(&leaf.certificate);
         let problems = problems.into_iter().map(|problem| problem.message).collect();
-        CertificateStatusJson { certificate, problems }
+        let ca = describe_ca(&chain, &self.cas);
+        CertificateStatusJson { certificate, ca, problems }
     }
 
     fn is_revoked(&self, certificate: &Certificate) -> bool {
@@ -283,8 +289,8 @@ impl<'a> CertificateChecker<'a> {
     ) {
         // This tool can renew only what it has issued.
         let is_named_by_this_tool = certificate.name.is_some() || leaf.kind == LeafKind::Gate;
-        let Some(authority) = first_certificate(&self.shared_files.ca) else { return };
-        if !is_named_by_this_tool || !certificate.is_signed_by(&authority) {
+        let Some(authority) = self.cas.first() else { return };
+        if !is_named_by_this_tool || !certificate.is_signed_by(authority) {
             return;
         }
         // A certificate can't outlive its CA, so the CA may have to be renewed instead.
@@ -302,14 +308,14 @@ impl<'a> CertificateChecker<'a> {
     /// Returns a row for each CA in ca.pem. All problems go into the first row, which is the
     /// current CA's: a previous CA is trusted until it is removed, even without its key.
     fn check_authorities(&self) -> Vec<CertificateStatusJson> {
-        let row = |certificate, problems| CertificateStatusJson {
+        let row = |certificate: Option<&Certificate>, problems| CertificateStatusJson {
             certificate: CertificateJson::new(CA_STEM, certificate, &self.pki.directory),
+            ca: certificate.map(Certificate::ca_name),
             problems,
         };
         let problems = self.authority_problems();
-        let certificates = read_certificates(&self.shared_files.ca);
-        let mut rows = vec![row(certificates.first(), problems)];
-        for previous in certificates.iter().skip(1) {
+        let mut rows = vec![row(self.cas.first(), problems)];
+        for previous in self.cas.iter().skip(1) {
             rows.push(row(Some(previous), Vec::new()));
         }
         rows
@@ -348,7 +354,7 @@ impl<'a> CertificateChecker<'a> {
             problems.push(error.message().to_owned());
         }
         let certificate = CertificateJson::new(REVOKED_STEM, None, &self.pki.directory);
-        (!problems.is_empty()).then_some(CertificateStatusJson { certificate, problems })
+        (!problems.is_empty()).then_some(CertificateStatusJson { certificate, ca: None, problems })
     }
 
     fn shared_problems(&self, path: &Path) -> Vec<String> {

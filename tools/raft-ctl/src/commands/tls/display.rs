@@ -129,7 +129,7 @@ pub(super) fn print_certificates(
     Ok(true)
 }
 
-fn format_timestamp(time: SystemTime) -> String {
+pub(super) fn format_timestamp(time: SystemTime) -> String {
     let since_epoch = time.duration_since(UNIX_EPOCH).unwrap_or_default();
     format_wall_time(u64::try_from(since_epoch.as_nanos()).unwrap_or(u64::MAX))
 }
