@@ -216,7 +216,7 @@ fn tls_traits(command: &TlsCommand) -> CommandTraits {
         | TlsCommand::Revoke { .. } => true,
         TlsCommand::Show => false,
     };
-    CommandTraits { reads_config: true, has_dry_run, ..OFFLINE }
+    CommandTraits { has_dry_run, node: Some("it concerns all nodes"), ..ONLINE }
 }
 
 fn backup_traits(command: &BackupCommand) -> CommandTraits {
@@ -359,7 +359,8 @@ mod tests {
             ("export --json", ""),
             ("export -o text", "--output"),
             ("man --json -e a:1", "--endpoints --json"),
-            ("tls show --ca f --cert f --cert-key f", "--ca --cert --cert-key"),
+            ("tls show --ca f --cert f -n 1", "--node"),
+            ("check disk d --ca f --cert f --cert-key f", "--ca --cert --cert-key"),
             ("check disk d --node-names n --token-file f", "--node-names --token-file"),
             ("elect e --ttl 5s", "--ttl"),
             ("shell --escaped -y --dry-run --consistency stale", ""),

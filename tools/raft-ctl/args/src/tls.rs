@@ -1,5 +1,6 @@
 //! The options of `tls`, which manages the certificates of nodes, users and gates.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Subcommand;
@@ -35,7 +36,8 @@ pub enum TlsCommand {
     /// Renew certificates before they expire
     ///
     /// `renew ca` starts a CA rotation: ca.pem then contains both CAs, and must be copied to all
-    /// hosts before other certificates are renewed. `revoke ca` completes the rotation.
+    /// hosts. Other certificates are renewed only once every node has loaded it. `revoke ca`
+    /// completes the rotation.
     Renew {
         /// For example node-4; by default all except ca and gate certificates of other issuers
         #[arg(value_name = "NAME")]
@@ -46,20 +48,34 @@ pub enum TlsCommand {
         /// How long the new certificates are valid [default: 365d, for ca 3650d]
         #[arg(long, value_name = "TIME", value_parser = parse::long_duration)]
         valid: Option<Duration>,
+        /// During a CA rotation, don't ask the nodes whether they trust the new CA
+        #[arg(long)]
+        offline: bool,
     },
     /// Revoke certificates, for example if a key was stolen
     ///
     /// Adds the certificates and all of their predecessors to the revocation list revoked.pem,
     /// which every node needs. `tls renew` then issues new ones.
+    ///
+    /// `revoke ca` removes the previous CAs from ca.pem. It fails while a node or a connected client
+    /// has a certificate from one of them, or a node can't be asked.
     Revoke {
         /// For example node-4 or user-alice
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
+        /// With ca: keep the CAs in this file, instead of the one of ca.key
+        #[arg(long, value_name = "FILE")]
+        keep: Option<PathBuf>,
+        /// With ca: don't ask the nodes, even if that locks out nodes or clients
+        #[arg(long)]
+        offline: bool,
     },
     /// Show the subject, expiry date and problems of each certificate
     ///
-    /// Exit code 1 if there is any problem, or if a certificate expires within a tenth of its
-    /// validity period (at most 30 days).
+    /// Also shows which certificate each running node uses, and which CAs it trusts.
+    ///
+    /// Exit code 1 if there is any problem, if a node trusts other CAs than ca.pem has, or if a
+    /// certificate expires within a tenth of its validity period (at most 30 days).
     #[command(visible_alias = "check")]
     Show,
 }

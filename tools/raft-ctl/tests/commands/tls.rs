@@ -20,7 +20,8 @@ struct TestHost(TempDir);
 impl TestHost {
     fn new() -> TestHost {
         let host = TestHost(tempfile::tempdir().unwrap());
-        host.write_config("Mode = require", [3111, 3112, 3113]);
+        // Some commands ask the nodes, so avoid the ports of a local cluster.
+        host.write_config("Mode = require", [1, 2, 3]);
         host
     }
 
@@ -225,9 +226,9 @@ fn renewal_and_rotation_leave_a_gate_certificate_of_another_issuer_alone() {
     );
     files.iter().for_each(|(path, text)| fs::write(path, text).unwrap());
     host.run_tls(&["renew", "ca"]);
-    let output = host.run(&["tls", "renew", "--new-key"]).expect_code(0);
+    let output = host.run(&["tls", "renew", "--new-key", "--offline"]).expect_code(0);
     output.expect_stdout("node-1.pem").expect_stderr("gate-db.example.com.pem is from another");
-    host.run_tls(&["revoke", "ca"]);
+    host.run_tls(&["revoke", "ca", "--offline"]);
     for (path, text) in files {
         assert_eq!(fs::read_to_string(path).unwrap(), text);
     }
@@ -271,8 +272,10 @@ fn ca_rotation_keeps_certificates_valid_at_each_step() {
     assert_eq!(host.run_tls(&["show"]).matches("ca.pem").count(), 2, "both are shown");
     host.run(&["tls", "revoke", "ca"]).expect_code(2).expect_stderr("node-10");
     assert_eq!(host.run(&["tls", "revoke", "client"]).code, 2, "nobody could verify the list");
-    host.run_tls(&["renew"]);
-    host.run_tls(&["revoke", "ca"]);
+    for step in [&["tls", "renew"][..], &["tls", "revoke", "ca"]] {
+        host.run(step).expect_code(6).expect_stderr("node 10 can't be asked");
+        host.run(&[step, &["--offline"]].concat()).expect_code(0);
+    }
     assert_eq!(host.problems(), (0, vec![]));
     Credentials::load(&host.tls_files("client")).unwrap();
     fs::write(host.path("tls/client.pem"), old_certificate).unwrap();
@@ -306,7 +309,7 @@ fn ca_with_lost_key_can_be_replaced() {
     load_old("node-1").unwrap();
     assert!(load_old("user-bob").unwrap_err().to_string().contains("was revoked"));
     assert_eq!(host.problems(), (0, vec![]));
-    host.run_tls(&["revoke", "ca"]);
+    host.run_tls(&["revoke", "ca", "--offline"]);
     Credentials::load(&host.tls_files("node-1")).unwrap();
     assert!(load_old("node-1").unwrap_err().to_string().contains("none of the CAs"));
 }
@@ -344,7 +347,7 @@ fn earlier_revocations_are_never_lost() {
 fn ca_and_crl_paths_follow_config() {
     let host = TestHost::new();
     let (ca, revoked) = (host.path("all.pem"), host.path("tls/list.pem"));
-    host.write_config(&format!("Ca = {ca}\nRevoked = {revoked}"), [3111, 3112, 3113]);
+    host.write_config(&format!("Ca = {ca}\nRevoked = {revoked}"), [1, 2, 3]);
     let stdout = host.run_tls(&["init"]);
     assert!(stdout.contains(&format!("{ca}  CA")), "{stdout}");
     host.run_tls(&["revoke", "node-2"]);
@@ -391,7 +394,7 @@ fn show_includes_certificates_named_in_config() {
         let [certificate, key] = ["host.crt", "secret"].map(|file| host.path(file));
         fs::copy(host.path(&format!("tls/{name}.pem")), &certificate).unwrap();
         fs::copy(host.path(&format!("tls/{name}.key")), &key).unwrap();
-        host.write_config(&format!("Certificate = {certificate}\nKey = {key}"), [3111, 3112, 3113]);
+        host.write_config(&format!("Certificate = {certificate}\nKey = {key}"), [1, 2, 3]);
         assert!(host.run(&["tls", "show"]).stdout.contains("host.crt"));
         assert_eq!(host.problems().1.len(), problem_count, "{:?}", host.problems());
     }

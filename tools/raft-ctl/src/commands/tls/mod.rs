@@ -5,8 +5,10 @@ mod display;
 pub(super) mod hosts;
 mod init;
 mod issue;
+mod nodes;
 mod renew;
 mod revoke;
+mod rotation;
 mod show;
 
 use std::path::PathBuf;
@@ -24,7 +26,7 @@ use raft_ops::daemon::disable_core_dumps;
 
 use self::display::CertificateJson;
 use crate::tls::{
-    Certificate, CertificateAuthority, CertificateSerial, IfExists, Subject, TlsDirectory,
+    CA_STEM, Certificate, CertificateAuthority, CertificateSerial, IfExists, Subject, TlsDirectory,
 };
 
 pub(crate) fn run(
@@ -39,7 +41,8 @@ pub(crate) fn run(
         TlsDirectory::new(loaded_config.tls(), global.dry_run, context::command_prefix(global));
     let settings = loaded_config.tls().clone();
     let gate_files = loaded_config.gate().certificate_files();
-    let pki = ClusterPki { directory, config: loaded_config.config, settings, gate_files };
+    let config = loaded_config.config;
+    let pki = ClusterPki { directory, config, settings, gate_files, global: global.clone() };
     if matches!(command, TlsCommand::Init { .. }) {
         pki.directory.create()?;
     }
@@ -52,10 +55,19 @@ pub(crate) fn run(
             init::run(*validity, *ca_validity, &pki, out)?
         }
         TlsCommand::Issue { names, valid: validity } => issue::run(names, *validity, &pki, out)?,
-        TlsCommand::Renew { names, new_key, valid: validity } => {
+        TlsCommand::Renew { names, new_key, valid: validity, offline } => {
+            if !offline {
+                rotation::check_renewal(names, &pki)?;
+            }
             renew::run(names, *new_key, *validity, &pki, out)?
         }
-        TlsCommand::Revoke { names } => revoke::run(names, &pki, out)?,
+        TlsCommand::Revoke { names, keep, offline } if *names == [CA_STEM] => {
+            rotation::remove_previous_cas(keep.as_deref(), *offline, &pki, out)?
+        }
+        TlsCommand::Revoke { keep: Some(_), .. } | TlsCommand::Revoke { offline: true, .. } => {
+            return Err(CliError::usage("--keep and --offline apply only to `tls revoke ca`"));
+        }
+        TlsCommand::Revoke { names, .. } => revoke::run(names, &pki, out)?,
         TlsCommand::Show => return show::run(&pki, out),
     }
     hosts::update_directories(&pki);
@@ -70,6 +82,8 @@ struct ClusterPki {
     settings: TlsConfig,
     /// The paths of the certificate and the key of the gate, from `[Gate]`.
     gate_files: Option<(PathBuf, PathBuf)>,
+    /// The options with which to reach the nodes.
+    global: GlobalArgs,
 }
 
 impl ClusterPki {
@@ -111,6 +125,7 @@ impl ClusterPki {
         authority: &CertificateAuthority,
         validity: Duration,
     ) -> Result<Vec<CertificateJson>, CliError> {
+        rotation::check_issue(subjects, self)?;
         let mut issued = Vec::new();
         for (stem, subject) in subjects {
             let key = self.directory.create_key(stem, IfExists::Fail)?;

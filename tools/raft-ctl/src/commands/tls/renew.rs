@@ -128,7 +128,7 @@ fn renew_authority(validity: Duration, pki: &ClusterPki, out: &mut Output) -> Re
         return Ok(());
     }
     out.print_line("ca.pem now has the new and the previous CA. Next:")?;
-    out.print_line("  1. copy ca.pem to every host")?;
+    out.print_line("  1. copy ca.pem to every host, also those of gates and clients")?;
     out.print_line(format!(
         "  2. `{} tls renew`, and copy the new certificates",
         directory.raft_ctl

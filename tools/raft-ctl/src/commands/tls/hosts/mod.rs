@@ -55,6 +55,7 @@ impl ClusterFile {
             config: loaded.config.clone(),
             settings: loaded.tls().clone(),
             gate_files: loaded.gate().certificate_files(),
+            global: global.clone(),
         };
         Ok(ClusterFile { path: path.to_owned(), text, loaded, pki })
     }
