@@ -1,8 +1,8 @@
 //! The `Disk` implementation for the host's file system.
 
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -52,6 +52,10 @@ const LOCK_ATTEMPTS: u32 = 20;
 
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(10);
 
+/// Only their owner may access new files and directories.
+const FILE_MODE: u32 = 0o600;
+const DIRECTORY_MODE: u32 = 0o700;
+
 impl Disk for RealDisk {
     type File = RealFile;
     type Lock = RealLock;
@@ -65,7 +69,7 @@ impl Disk for RealDisk {
             _ => Path::new("."),
         };
         self.create_directory(parent)?;
-        match fs::create_dir(path) {
+        match DirBuilder::new().mode(DIRECTORY_MODE).create(path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && is_directory(path)? => {}
             other => other.map_err(|error| explain_creation_error(path, error))?,
         }
@@ -105,7 +109,7 @@ impl Disk for RealDisk {
                 options.write(true);
             }
             AccessMode::Create => {
-                options.write(true).create(true).truncate(true).mode(0o640);
+                options.write(true).create(true).truncate(true).mode(FILE_MODE);
             }
         }
         let file = options.open(path).map_err(|error| explain_creation_error(path, error))?;
@@ -133,6 +137,7 @@ impl Disk for RealDisk {
             .write(true)
             .create(true)
             .truncate(false)
+            .mode(FILE_MODE)
             .open(path)
             .map_err(|error| explain_creation_error(path, error))?;
         retry_while_locked(|| file.try_lock())?;

@@ -122,7 +122,7 @@ impl EventFiles {
 }
 
 fn open_for_append(path: &Path) -> io::Result<File> {
-    OpenOptions::new().append(true).create(true).mode(0o640).open(path)
+    OpenOptions::new().append(true).create(true).mode(0o600).open(path)
 }
 
 /// Reads up to `MAX_FILE_BYTES` of a file, which is only longer if another program wrote it. A

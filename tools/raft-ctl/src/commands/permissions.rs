@@ -240,6 +240,7 @@ fn add_token(user: &str, context: &Context, out: &mut Output) -> Result<Exit, Cl
     if context.global.dry_run {
         return dry_run_change(&change, context, out);
     }
+    output::make_stdout_private();
     let index = apply_change(&change, context)?;
     wait_until_applied(index, context);
     if out.is_json() {

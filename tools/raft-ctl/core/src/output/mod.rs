@@ -8,6 +8,7 @@ mod closed_pipe;
 mod escape;
 mod human;
 mod json;
+mod private_file;
 mod svg;
 mod table;
 mod unescape;
@@ -28,6 +29,7 @@ pub use human::{
     quote_truncated, wrap_parts, wrap_text,
 };
 pub use json::{JSON_VERSION, Seconds};
+pub use private_file::make_stdout_private;
 use raft_ctl_args::OutputFormat;
 pub use raft_model::quoting::{shell_quote, shell_quote_path};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};

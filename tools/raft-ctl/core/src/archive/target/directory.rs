@@ -21,9 +21,9 @@ use super::{ListedObject, ObjectStore, Upload};
 const STAGING_DIR: &str = "unfinished";
 const STAGING_PREFIX: &str = "raft-archive-";
 
-/// Only owner and group may read, as with the files of a node.
-const FILE_MODE: u32 = 0o640;
-const DIR_MODE: u32 = 0o750;
+/// Only the owner may read, as with the files of a node.
+const FILE_MODE: u32 = 0o600;
+const DIR_MODE: u32 = 0o700;
 
 pub(super) struct DirectoryStore {
     root: PathBuf,

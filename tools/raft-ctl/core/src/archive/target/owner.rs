@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{CWD, Dir, Mode, OFlags, openat};
 use rustix::process::geteuid;
 
-/// The permission bits of a directory, with set-group-ID.
-const DIR_MODE_MASK: u32 = 0o2777;
+/// The owner's permission bits of a directory, with set-group-ID.
+const DIR_MODE_MASK: u32 = 0o2700;
 
 #[derive(Clone, Copy)]
 pub(super) struct ArchiveOwner {

@@ -7,7 +7,7 @@ use raft_ctl_args::ExportFormat;
 use serde::Serialize;
 
 use crate::error::CliError;
-use crate::output::{Output, sanitize_json};
+use crate::output::{Output, make_stdout_private, sanitize_json};
 
 const BUFFER_BYTES: usize = 64 << 10;
 
@@ -20,6 +20,7 @@ pub struct ExportWriter<'a> {
 
 impl ExportWriter<'_> {
     pub fn new(format: ExportFormat, out: &mut Output) -> ExportWriter<'_> {
+        make_stdout_private();
         ExportWriter { out, format, buffer: Vec::new() }
     }
 

@@ -81,9 +81,9 @@ impl TempSnapshotFile {
         {
             return Err(CliError::file_io(&path, "removed", &error));
         }
-        // Readable by owner and group only, like the files of a node.
+        // Readable by its owner only, like the files of a node.
         let mut options = File::options();
-        let file = options.write(true).create_new(true).mode(0o640).open(&path);
+        let file = options.write(true).create_new(true).mode(0o600).open(&path);
         let file = file.map_err(|error| CliError::file_io(&path, "created", &error))?;
         Ok(TempSnapshotFile { target, path, file, is_published: false })
     }
