@@ -15,7 +15,7 @@ mod served_index;
 mod sessions;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use raft_model::{Configuration, MemberRole};
 use raft_wire::StatusReply;
@@ -44,6 +44,8 @@ pub(crate) struct ClusterInfo {
     id: AtomicU64,
     /// The number of voters in a majority, or 0 until a leader has reported the membership.
     quorum_size: AtomicUsize,
+    /// Whether permissions were enabled at the last probe.
+    has_permissions: AtomicBool,
 }
 
 impl ClusterInfo {
@@ -60,6 +62,16 @@ impl ClusterInfo {
     /// How many nodes sync a write before it is acknowledged, if that is known.
     pub(crate) fn quorum_size(&self) -> Option<usize> {
         Some(self.quorum_size.load(Ordering::Relaxed)).filter(|size| *size > 0)
+    }
+
+    /// Whether the nodes are known to check the token of each request. Otherwise only the gate can
+    /// notice that a token was removed.
+    pub(crate) fn checks_tokens(&self) -> bool {
+        self.has_permissions.load(Ordering::Relaxed)
+    }
+
+    fn set_permissions_enabled(&self, is_enabled: bool) {
+        self.has_permissions.store(is_enabled, Ordering::Relaxed);
     }
 
     fn update_quorum_size(&self, configuration: &Configuration) {

@@ -126,7 +126,11 @@ impl Prober {
     fn confirm_leader(&mut self) -> Result<(), ClientError> {
         // Nodes may still report a leader that has just died. Only a leader that a majority follows
         // serves a linearizable read. This particular read needs no permission.
-        let read = || self.client.known_users(&[]).map(|response| response.read_index);
+        let read = || {
+            let response = self.client.known_users(&[])?;
+            self.cluster.set_permissions_enabled(response.answer.is_enabled);
+            Ok(response.read_index)
+        };
         match self.cluster.served_index.run_probe(read) {
             Ok(read_index) => self.data_loss_detector.on_probe_success(read_index),
             Err(error) => {

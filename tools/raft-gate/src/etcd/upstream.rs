@@ -24,7 +24,7 @@ use raft_wire::ReplyBody;
 use tokio::time::{Instant, timeout};
 
 use super::api::UserIdentity;
-use crate::cluster::MAX_SMALL_WRITE_BYTES;
+use crate::cluster::{ClusterInfo, MAX_SMALL_WRITE_BYTES};
 
 /// The upper bound on the request timeout. With two gates, Patroni fails over to the other one
 /// after 2.5 seconds.
@@ -190,6 +190,14 @@ impl UserUpstreams {
 
     fn lock_by_user(&self) -> MutexGuard<'_, LruCache<UserIdentity, Arc<Upstream>>> {
         self.by_user.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl UserIdentity {
+    /// Whether each call must look up the user's token, because the nodes would serve it even after
+    /// its removal.
+    pub(super) fn needs_token_check(&self, cluster: &ClusterInfo) -> bool {
+        matches!(self, UserIdentity::Token(_)) && !cluster.checks_tokens()
     }
 }
 

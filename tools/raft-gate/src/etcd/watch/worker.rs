@@ -102,6 +102,9 @@ async fn poll_changes(
         .execute(ClientRequest::poll(request))
         .await
         .map_err(|error| call.map_error(error))?;
+    if call.user.needs_token_check(&call.api.cluster) {
+        call.upstream().await?;
+    }
     let ReplyBody::Answer { answer: response, .. } = reply else {
         return Err(invalid_response_error());
     };

@@ -17,13 +17,29 @@ impl Gate {
     /// Handles the cluster's response, which names the owner of each token.
     pub(super) fn handle_login_response(&mut self, batch: LoginBatch, response: &[u8]) {
         match UserQueryResponse::decode(response) {
-            Ok(users) if users.owners.len() == batch.clients.len() => {
+            Ok(users) if users.owners.len() == batch.query.tokens.len() => {
+                let rechecked =
+                    batch.query.tokens.iter().zip(&users.owners).skip(batch.clients.len());
+                for (token, _) in rechecked.filter(|(_, owner)| owner.is_none()) {
+                    self.disconnect_logins(token);
+                }
                 for (id, owner) in batch.clients.iter().zip(users.owners) {
                     self.finish_login(*id, owner, users.is_enabled);
                 }
                 self.logins.on_batch_finished();
             }
             _ => self.logins.fail_logins(&batch, &Reply::UNREADABLE, &mut self.clients, &self.env),
+        }
+    }
+
+    /// Disconnects the clients that have logged in with a token that no user has any more.
+    fn disconnect_logins(&mut self, token: &TokenHash) {
+        let Some(user) = self.clients.users().find_by_token(token) else { return };
+        let clients = self.clients.iter().filter(|(_, client)| client.user == user);
+        let ids: Vec<ClientId> = clients.map(|(_, client)| client.id).collect();
+        for id in ids {
+            self.clients[id.slot].kill("its token was removed");
+            self.clients.wake(id);
         }
     }
 

@@ -202,8 +202,11 @@ impl Gate {
 
     /// Takes the user's next read batch. For the gate's own user, pending logins come first.
     pub(crate) fn poll_read(&mut self, user: UserId) -> Option<WorkItem> {
-        let logins =
-            if user == UserId::GATE { self.logins.poll_logins(&self.clients) } else { None };
+        let logins = if user == UserId::GATE {
+            self.logins.poll_logins(&self.clients, &self.env)
+        } else {
+            None
+        };
         let work = match logins {
             Some(logins) => logins,
             None => {

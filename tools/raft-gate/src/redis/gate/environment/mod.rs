@@ -28,6 +28,8 @@ pub(crate) struct Environment {
     health: Arc<ClusterHealth>,
     /// The number of voters that form a majority, once known.
     quorum_size: Option<usize>,
+    /// See [`ClusterInfo::checks_tokens`].
+    nodes_check_tokens: bool,
     /// `None` until a leader has reported its memory usage.
     cluster_memory: Option<ClusterMemory>,
     /// Whether the gate is shutting down. Commands such as `BLPOP` then no longer block.
@@ -75,6 +77,7 @@ impl Environment {
             parameters: ConfigParameters::default(),
             health: Arc::default(),
             quorum_size: None,
+            nodes_check_tokens: true,
             cluster_memory: None,
             is_stopping: false,
             started_at: clock.time,
@@ -117,6 +120,10 @@ impl Environment {
         self.quorum_size
     }
 
+    pub(crate) const fn nodes_check_tokens(&self) -> bool {
+        self.nodes_check_tokens
+    }
+
     pub(crate) const fn is_stopping(&self) -> bool {
         self.is_stopping
     }
@@ -149,6 +156,7 @@ impl Environment {
     /// Records the results of the cluster probes.
     pub(crate) fn update_cluster_info(&mut self, cluster: &ClusterInfo) {
         self.quorum_size = cluster.quorum_size();
+        self.nodes_check_tokens = cluster.checks_tokens();
     }
 }
 

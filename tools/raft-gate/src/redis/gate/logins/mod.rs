@@ -1,6 +1,7 @@
 //! The logins that wait for the cluster to look up their tokens. At most one query is in flight.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use bytes::Bytes;
 use raft_commands::redis::{ArgError, Args, Reply, RespVersion, truncate_for_error};
@@ -19,6 +20,9 @@ const HELLO_REDIS_VERSION: &str = "7.4.0";
 /// The name that clients send if they have only a password.
 pub(crate) const DEFAULT_USER_NAME: &[u8] = b"default";
 
+/// How often the tokens of logged-in clients are looked up again while permissions are off.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The logins on their way to the cluster.
 #[derive(Debug, Default)]
 pub(crate) struct Logins {
@@ -27,6 +31,9 @@ pub(crate) struct Logins {
     /// Whether a login batch is in flight. Later logins wait for it, so that a client that guesses
     /// passwords can't flood the cluster.
     is_login_in_flight: bool,
+    /// The tokens of logged-in clients that are due to be looked up again.
+    tokens_to_recheck: Vec<TokenHash>,
+    last_recheck_at: Option<Time>,
 }
 
 impl Logins {
@@ -117,11 +124,12 @@ impl Logins {
 
     /// Takes the pending logins as one query for the cluster, unless another login batch is in
     /// flight.
-    pub(crate) fn poll_logins(&mut self, clients: &Clients) -> Option<WorkItem> {
+    pub(crate) fn poll_logins(&mut self, clients: &Clients, env: &Environment) -> Option<WorkItem> {
         if self.is_login_in_flight {
             return None;
         }
-        let deadline = self.pending_logins.front()?.1;
+        self.schedule_recheck(clients, env);
+        let deadline = self.pending_logins.front().map_or(env.now() + env.timeout(), |it| it.1);
         let mut ids = Vec::new();
         let mut tokens = Vec::new();
         while tokens.len() < MAX_KEYS as usize
@@ -134,11 +142,22 @@ impl Logins {
                 ids.push(id);
             }
         }
-        if ids.is_empty() {
+        let room = MAX_KEYS as usize - tokens.len();
+        tokens.extend(self.tokens_to_recheck.drain(..room.min(self.tokens_to_recheck.len())));
+        if tokens.is_empty() {
             return None;
         }
         self.is_login_in_flight = true;
         Some(WorkItem::Logins(LoginBatch { clients: ids, query: UserQuery { tokens }, deadline }))
+    }
+
+    /// While permissions are off, the nodes serve a removed token too, so the gate must notice.
+    fn schedule_recheck(&mut self, clients: &Clients, env: &Environment) {
+        let is_due = self.last_recheck_at.is_none_or(|last| last + RECHECK_INTERVAL <= env.now());
+        if is_due && !env.nodes_check_tokens() && self.tokens_to_recheck.is_empty() {
+            self.last_recheck_at = Some(env.now());
+            self.tokens_to_recheck.extend(clients.users().tokens());
+        }
     }
 
     pub(crate) fn fail_logins(

@@ -39,7 +39,8 @@ pub(crate) struct ClientId {
 /// The reply to a command, or an argument error to send to the client.
 pub(crate) type ReplyResult = Result<Reply, ArgError>;
 
-/// The clients that are logging in, and a query with their tokens in the same order.
+/// The clients that are logging in, and a query with their tokens in the same order. Any further
+/// tokens in it are those of earlier logins, which are checked again.
 #[derive(Debug)]
 pub(crate) struct LoginBatch {
     pub(crate) clients: Vec<ClientId>,

@@ -97,6 +97,15 @@ impl UserTable {
         is_last_client
     }
 
+    /// The tokens with which clients have logged in.
+    pub(crate) fn tokens(&self) -> impl Iterator<Item = TokenHash> {
+        self.entries.iter().filter_map(|(_, user)| user.token_hash)
+    }
+
+    pub(crate) fn find_by_token(&self, token: &TokenHash) -> Option<UserId> {
+        self.by_token.get(token).copied()
+    }
+
     /// The user, unless all of its clients have gone.
     pub(crate) fn get(&self, id: UserId) -> Option<&User> {
         self.entries.get(id.slot).filter(|user| user.id == id)
