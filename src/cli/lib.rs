@@ -14,6 +14,7 @@ mod certificates;
 mod exit;
 mod local_host;
 pub mod repair;
+mod secret_files;
 mod supervisor;
 
 use std::env;
@@ -93,7 +94,7 @@ fn run_program(
     }
     let matches = command.try_get_matches_from(argv).map_err(args::add_runtime_tip);
     let parsed = matches.and_then(|matches| CliArgs::from_arg_matches(&matches));
-    let mut args = parsed.unwrap_or_else(|error| error.exit());
+    let mut args = parsed.unwrap_or_else(|error| daemon::exit_with_usage_error(&error));
     args.machine_name = machine_name;
     args.expand_single();
     daemon::run(args.log_format, |output| dispatch(&args, open, output).unwrap_or_else(|code| code))
@@ -140,6 +141,7 @@ fn open_machine(
 /// Runs the selected mode and returns the exit code. Here and below, `Err` is also an exit code,
 /// and means that nothing was started.
 fn dispatch(args: &CliArgs, open: OpenMachineFn<'_>, output: &LineQueue) -> Result<u8, u8> {
+    daemon::check_environment(output)?;
     if let Some(message) = args.misused_pipe() {
         output.print_with_level(Level::Error, &format!("error: {message}; nothing was started\n"));
         return Err(exit::CONFIGURATION);
@@ -206,6 +208,7 @@ fn check_config(args: &CliArgs, output: &LineQueue) -> Result<u8, u8> {
     local_host::warn_if_unreachable(&args.config_path(), &loaded.config, nodes, output);
     // If the reader closes the pipe, it has read enough.
     let _ = stdout().write_all(loaded.effective().as_bytes());
+    secret_files::warn_if_exposed(&loaded, output);
     if certificates::check_tls_files(&loaded, node.as_ref(), output) {
         Ok(exit::CLEAN)
     } else {

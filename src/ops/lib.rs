@@ -18,3 +18,4 @@ pub mod duration;
 #[cfg(feature = "daemon")]
 pub mod metrics;
 pub mod proc_memory;
+pub mod secrets;

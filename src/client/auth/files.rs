@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use raft_ops::config::{CertificateNames, TlsConfig, TlsMode, strip_bom};
+use raft_ops::secrets::check_file_mode;
 
 use super::{ClientAuth, ClientAuthError, validate_token};
 use crate::tls::{LoadError, Reloadable, TlsFiles};
@@ -23,7 +24,8 @@ pub struct ClientAuthFiles {
     pub certificate: Option<PathBuf>,
     /// The certificate's private key. Defaults to the certificate path with the extension `.key`.
     pub key: Option<PathBuf>,
-    /// A text file with the client's token.
+    /// A text file with the client's token. Like a private key, it must be readable only by its
+    /// owner, or also by its group if root owns it.
     pub token: Option<PathBuf>,
 }
 
@@ -101,10 +103,12 @@ impl ClientAuthFiles {
 
 /// Reads a token, without the trailing newline.
 fn read_token(path: &Path) -> Result<Arc<[u8]>, LoadError> {
+    let read_error = |error| LoadError::new(path, format!("the token can't be read: {error}"));
+    let file = File::open(path).map_err(read_error)?;
+    check_file_mode(path, &file.metadata().map_err(read_error)?, "token")
+        .map_err(|problem| LoadError::new(path, problem))?;
     let mut text = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(MAX_TOKEN_FILE_BYTES).read_to_end(&mut text))
-        .map_err(|error| LoadError::new(path, format!("the token can't be read: {error}")))?;
+    file.take(MAX_TOKEN_FILE_BYTES).read_to_end(&mut text).map_err(read_error)?;
     validate_token(strip_bom(&text).trim_ascii())
         .map_err(|error| LoadError::new(path, error.to_string()))
 }

@@ -12,7 +12,7 @@ use raft_state::kv::KeyRange;
 use raft_wire::{Authentication, HelloRejection};
 use tempfile::TempDir;
 
-use super::certificates::{CertifiedKeyPem, DAY, TestCa};
+use super::certificates::{CertifiedKeyPem, DAY, TestCa, write_private_file};
 use super::fake::FakeNode;
 use super::support::{
     FakeNodeExt, LONG_TIMEOUT, PUT_RESPONSE, endpoint, rejection_reason, reply_to_write,
@@ -239,7 +239,7 @@ fn tls_mode_comes_from_config_unless_overridden() {
     assert!(can_connect(&with_ca, TlsMode::Off));
 
     let token_path = path.join("token");
-    std::fs::write(&token_path, "\u{feff}secret\r\n").unwrap();
+    write_private_file(&token_path, "\u{feff}secret\r\n");
     let with_token =
         ClientAuthFiles { token: Some(token_path.clone()), ..ClientAuthFiles::default() };
     assert!(can_connect(&with_token, TlsMode::Require));

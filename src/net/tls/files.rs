@@ -6,8 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use raft_model::NodeId;
-use raft_model::quoting::shell_quote_path;
-use raft_ops::config;
+use raft_ops::{config, secrets};
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use rustls::server::VerifierBuilderError;
@@ -36,7 +35,8 @@ pub struct TlsFiles {
 
 /// An error from loading a TLS file.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("{}: {problem}", file.display())]
+// The file's contents may have been given in place of its path.
+#[error("{}: {problem}", secrets::redact(&file.to_string_lossy()))]
 pub struct LoadError {
     file: PathBuf,
     problem: String,
@@ -175,19 +175,8 @@ pub(super) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'stati
 /// Reads a private key, which must not be readable by anyone but its owner.
 pub(super) fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>, LoadError> {
     let metadata = fs::metadata(path).map_err(|error| read_error(path, &error))?;
-    // Keys are often owned by root and readable by the service's group.
-    let allowed_mode = if metadata.uid() == 0 { 0o740 } else { 0o700 };
-    let mode = metadata.mode() & 0o777;
-    if mode & !allowed_mode != 0 {
-        let (quoted_path, suggested_mode) = (shell_quote_path(path), allowed_mode & 0o660);
-        return Err(LoadError::new(
-            path,
-            format!(
-                "others may read this private key (mode {mode:03o}), so it isn't used: run `chmod \
-                 {suggested_mode:o} {quoted_path}`, and issue another one if anybody may have read it"
-            ),
-        ));
-    }
+    secrets::check_file_mode(path, &metadata, "private key")
+        .map_err(|problem| LoadError::new(path, problem))?;
     let text = read_pem_file(path)?;
     PrivateKeyDer::from_pem_slice(&text).map_err(|error| match error {
         _ if String::from_utf8_lossy(&text).contains("ENCRYPTED") => {

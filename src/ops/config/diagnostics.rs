@@ -3,6 +3,8 @@
 use std::fmt;
 use std::io;
 
+use crate::secrets::{self, REDACTED};
+
 /// The severity of a diagnostic, which decides whether a node can still start.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Severity {
@@ -184,8 +186,13 @@ pub(super) fn sort_by_location(diagnostics: &mut [Diagnostic]) {
 const MAX_TEXT_CHARS: usize = 200;
 
 /// Makes untrusted text safe to print: escapes control characters, which could send commands to the
-/// terminal, and truncates long text.
+/// terminal, redacts secrets, and truncates long text.
 pub(super) fn sanitize(text: &str) -> String {
+    let text = match text.split_once(['=', ':']) {
+        // No key takes a password, but a user may try one.
+        Some((name, _)) if secrets::names_secret(name) => format!("{name}= {REDACTED}"),
+        _ => secrets::redact_with_base64(text),
+    };
     let mut sanitized = String::new();
     for (index, character) in text.chars().enumerate() {
         if index == MAX_TEXT_CHARS {

@@ -3,11 +3,12 @@
 use super::diagnostics::sanitize;
 use super::disk_space::describe_disk_requirement;
 use super::gate::GATE_KEYS;
-use super::keys::KeySpec;
+use super::keys::{KeySpec, ValueKind};
 use super::load::LoadedConfig;
 use super::report::Origin;
 use super::schema::{self, NodeSection};
 use super::tls::TLS_KEYS;
+use crate::secrets;
 
 pub(super) fn render(loaded: &LoadedConfig) -> String {
     let (config, settings) = (&loaded.config, loaded.common_settings());
@@ -51,7 +52,11 @@ impl IniWriter<'_> {
             if key.name == "MinLogSize" && !self.loaded.has_explicit_min_log_size() {
                 self.text.push_str("; ");
             }
-            self.write_entry(key.name, &value);
+            match key.kind {
+                // The file's contents may have been given in place of its path.
+                ValueKind::File(_) => self.write_entry(key.name, &secrets::redact(&value)),
+                _ => self.write_entry(key.name, &secrets::redact_urls(&value)),
+            }
         }
     }
 

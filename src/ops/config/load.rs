@@ -7,6 +7,7 @@ use std::env;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Read};
+use std::iter;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -21,10 +22,11 @@ use super::report::{DiagnosticReport, Origin, Origins};
 use super::schema::{self, IniSettings};
 use super::settings::{Address, Config, SnapshotConfig};
 use super::suspicious_values::{self, SuspiciousValue};
-use super::tls::{TLS_KEYS, TlsConfig};
+use super::tls::{TLS_KEYS, TlsConfig, TlsMode};
 use super::unknown_names;
 use super::validate;
-use super::{effective, values};
+use super::{DEFAULT_NAME, effective, values};
+use crate::secrets::PEM_PREFIX;
 
 /// The maximum file size. A larger file can't be a raft.ini.
 const MAX_FILE_BYTES: u64 = 256 << 10;
@@ -42,6 +44,26 @@ pub fn find_default_file() -> Option<PathBuf> {
     let existing = DEFAULT_PATHS.iter().map(PathBuf::from).find(|path| path.exists());
     let has_node_list = env::var_os(NODES_VARIABLE).is_some_and(|list| !list.is_empty());
     existing.or_else(|| has_node_list.then(|| PathBuf::from(NO_FILE)))
+}
+
+/// Returns the default file, for a program that has the nodes' addresses from elsewhere. They
+/// replace only the file's addresses, and must not cancel a protection that it asks for. A file that
+/// asks for nothing, like that of a fresh installation, may describe another cluster and is skipped.
+#[must_use]
+pub fn find_file_for_endpoints() -> Option<PathBuf> {
+    let asks_for_nothing = |loaded: LoadedConfig| {
+        let cluster = &loaded.config.cluster;
+        loaded.tls().mode == TlsMode::Off
+            && cluster.cluster_id.is_none()
+            && cluster.name == DEFAULT_NAME
+            && loaded.origins.keys().all(|(section, _)| section != "Gate")
+    };
+    let path = DEFAULT_PATHS.iter().map(PathBuf::from).find(|path| path.exists())?;
+    // A pipe can be read only once.
+    let no_variables = iter::empty::<(&str, &str)>();
+    let is_skipped =
+        path.is_file() && load_for_endpoints(&path, no_variables).is_ok_and(asks_for_nothing);
+    (!is_skipped).then_some(path)
 }
 
 /// A configuration with its warnings.
@@ -153,8 +175,29 @@ pub fn load<K: AsRef<OsStr>, V: AsRef<OsStr>>(
     overrides: &Overrides,
     environment: impl IntoIterator<Item = (K, V)>,
 ) -> Result<LoadedConfig, Diagnostics> {
+    let (file, bytes) = read_file(path)?;
+    parse(&file, &bytes, overrides, environment)
+}
+
+/// Like [`load`], for a program that has the nodes' addresses from elsewhere. The configuration
+/// needn't list any nodes.
+///
+/// # Errors
+///
+/// Returns all errors at once.
+pub fn load_for_endpoints<K: AsRef<OsStr>, V: AsRef<OsStr>>(
+    path: &Path,
+    environment: impl IntoIterator<Item = (K, V)>,
+) -> Result<LoadedConfig, Diagnostics> {
+    let (file, bytes) = read_file(path)?;
+    let environment = EnvOverrides::new(environment);
+    parse_with(&file, &bytes, &Overrides::default(), environment, NodeList::Optional)
+}
+
+/// Returns the file's name in diagnostics, and its contents.
+fn read_file(path: &Path) -> Result<(String, Vec<u8>), Diagnostics> {
     if path == Path::new(NO_FILE) {
-        return parse("environment", &[], overrides, environment);
+        return Ok(("environment".to_owned(), Vec::new()));
     }
     let file = path.display().to_string();
     let read = || -> io::Result<Vec<u8>> {
@@ -166,7 +209,7 @@ pub fn load<K: AsRef<OsStr>, V: AsRef<OsStr>>(
         let message = format!("can't be read: {error}; -c names another file");
         Diagnostics::unreadable(&file, message, Some(error))
     })?;
-    parse(&file, &bytes, overrides, environment)
+    Ok((file, bytes))
 }
 
 /// Like [`load`], for a file that is already in memory. `file` is its name in diagnostics.
@@ -180,6 +223,23 @@ pub fn parse<K: AsRef<OsStr>, V: AsRef<OsStr>>(
     overrides: &Overrides,
     environment: impl IntoIterator<Item = (K, V)>,
 ) -> Result<LoadedConfig, Diagnostics> {
+    parse_with(file, bytes, overrides, EnvOverrides::new(environment), NodeList::Required)
+}
+
+/// Whether a configuration must list nodes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum NodeList {
+    Required,
+    Optional,
+}
+
+fn parse_with(
+    file: &str,
+    bytes: &[u8],
+    overrides: &Overrides,
+    environment: EnvOverrides,
+    node_list: NodeList,
+) -> Result<LoadedConfig, Diagnostics> {
     if bytes.len() as u64 > MAX_FILE_BYTES {
         let size = values::format_size(MAX_FILE_BYTES);
         let message = format!("is longer than {size}, the limit for a raft.ini");
@@ -189,6 +249,11 @@ pub fn parse<K: AsRef<OsStr>, V: AsRef<OsStr>>(
         return Err(Diagnostics::unreadable(file, "is UTF-16; save it as UTF-8".to_owned(), None));
     }
     let mut document = ini::parse(bytes);
+    // The errors would quote each line of a private key.
+    if !document.errors.is_empty() && document.lines.iter().any(|line| line.contains(PEM_PREFIX)) {
+        let message = "has a PEM section; a raft.ini takes only the paths of keys and certificates";
+        return Err(Diagnostics::unreadable(file, message.to_owned(), None));
+    }
     let mut report = DiagnosticReport::new(file, std::mem::take(&mut document.lines));
     for error in std::mem::take(&mut document.errors) {
         report.error_at(error.position, error.message);
@@ -200,7 +265,7 @@ pub fn parse<K: AsRef<OsStr>, V: AsRef<OsStr>>(
     let loader = Loader {
         document: &document,
         section_indexes: &sections,
-        environment: EnvOverrides::new(environment),
+        environment,
         flags: FlagOverrides::new(overrides, &mut report),
         report,
         origins: Origins::new(),
@@ -209,7 +274,7 @@ pub fn parse<K: AsRef<OsStr>, V: AsRef<OsStr>>(
         priorities: BTreeMap::new(),
         listed_node_count: 0,
     };
-    loader.run(overrides)
+    loader.run(overrides, node_list)
 }
 
 /// The state while one configuration is loaded. Errors accumulate in `report`, so that all of them
@@ -230,7 +295,11 @@ struct Loader<'a> {
 }
 
 impl Loader<'_> {
-    fn run(mut self, overrides: &Overrides) -> Result<LoadedConfig, Diagnostics> {
+    fn run(
+        mut self,
+        overrides: &Overrides,
+        node_list: NodeList,
+    ) -> Result<LoadedConfig, Diagnostics> {
         let mut settings = IniSettings::default();
         self.load_section("Cluster", schema::CLUSTER_KEYS, &mut settings);
         self.load_section("Storage", schema::STORAGE_KEYS, &mut settings);
@@ -238,6 +307,7 @@ impl Loader<'_> {
         self.load_section("Client", schema::CLIENT_KEYS, &mut settings);
         let IniSettings { config, tls, .. } = &mut settings;
         self.load_section("Tls", TLS_KEYS, tls);
+        self.require_tls_mode();
         let mut gate = GateConfig::default();
         self.load_section("Gate", GATE_KEYS, &mut gate);
         // A label is a node's name in the node list.
@@ -251,13 +321,15 @@ impl Loader<'_> {
         unknown_names::report_flags(&self.flags, &labels, &mut self.report);
         unknown_names::report_variables(&self.environment, &labels, &mut self.report);
         tls.names.hosts = config.nodes.iter().map(|node| (node.id, node.host.clone())).collect();
-        validate::check_constraints(
-            config,
-            &tls.names,
-            self.listed_node_count,
-            &self.origins,
-            &mut self.report,
-        );
+        if node_list == NodeList::Required || self.listed_node_count > 0 {
+            validate::check_constraints(
+                config,
+                &tls.names,
+                self.listed_node_count,
+                &self.origins,
+                &mut self.report,
+            );
+        }
         let file = self.report.file().to_owned();
         let max_memory_origin = self.origins.get(&("Storage".to_owned(), "MaxMemory"));
         let max_memory_location =
@@ -277,6 +349,22 @@ impl Loader<'_> {
             origins,
             flag_variables: self.flags.to_variables(),
         })
+    }
+
+    /// Rejects keys of `[Tls]` without a `Mode`, since they would only seem to turn TLS on.
+    fn require_tls_mode(&mut self) {
+        let origin = |key| self.origins.get(&("Tls".to_owned(), key));
+        if origin("Mode").is_none()
+            && !self.report.is_invalid("Tls", "Mode")
+            && let Some((key, origin)) =
+                TLS_KEYS.iter().find_map(|key| Some((key.name, origin(key.name)?)))
+        {
+            let message = format!(
+                "{key} has no effect without a Mode in [Tls]; set Mode = require to use TLS, or \
+                 Mode = off to stay without it"
+            );
+            self.report.error(origin, message);
+        }
     }
 
     /// Loads the keys of one section from the file, the environment and the flags, in increasing

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 
 use super::ini::normalize_key;
+use super::near_misses::OPTION_VARIABLES;
 use super::report::{DiagnosticReport, Origin};
 use super::service_links::{self, ServiceLink};
 
@@ -40,9 +41,6 @@ const KEY_PREFIXES: &[&str] = &[
     "RAFT_NODE_",
     "RAFT_TLS_",
 ];
-
-/// Variables that look like keys but set command line flags, such as `--client-id`.
-const FLAG_VARIABLES: &[&str] = &["RAFT_CLIENT_ID", "RAFT_NODE_NAMES"];
 
 /// A value that overrides the file.
 #[derive(Clone, Debug)]
@@ -88,7 +86,7 @@ impl EnvOverrides {
                 node_list = Some(value.as_ref().to_owned());
             }
             let has_key_prefix = KEY_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
-            if has_key_prefix && !FLAG_VARIABLES.contains(&name) {
+            if has_key_prefix && !OPTION_VARIABLES.contains(&name) {
                 key_variables.insert(name.to_owned(), value.as_ref().to_owned());
             }
         }
@@ -106,9 +104,9 @@ impl EnvOverrides {
         Some(OverrideValue { origin: Origin::Environment(name), value })
     }
 
-    /// The variables that matched no key.
-    pub(super) fn unused(&self) -> impl Iterator<Item = &str> {
-        self.unused_names.iter().map(String::as_str)
+    /// The names and values of the variables that matched no key.
+    pub(super) fn unused(&self) -> impl Iterator<Item = (&str, &OsStr)> {
+        self.unused_names.iter().map(|name| (name.as_str(), self.variables[name].as_os_str()))
     }
 
     /// The variables that Kubernetes or Docker set for a service. They look like overrides, but are

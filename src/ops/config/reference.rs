@@ -94,7 +94,12 @@ Flags override the environment, which overrides the file.
 - A flag looks like `--set Cluster.ElectionTimeout=2s` or `--set Node.A.Port=4000`. If you omit
   the node's label (`A`), the flag applies to the node being started. The last flag for a key wins.
 - A variable looks like `RAFT_CLUSTER_ELECTIONTIMEOUT` or `RAFT_NODE_A_PORT`, with `_` for any
-  punctuation. A variable that names an unknown key only causes a warning.
+  punctuation. A near miss, such as `RAFT_GATE_REQUIRE_LOGIN`, is an error, and so is any unknown
+  variable that begins with `RAFT_TLS`. Other unknown variables have no effect, like those that
+  Kubernetes and Docker set for a service.
+- `RAFT_ENDPOINTS`, and `--endpoints` of `raft-gate`, replace only the nodes' addresses. The default
+  raft.ini still applies if it has a key in `[Gate]`, TLS, a `ClusterId`, or a `Name` other than
+  `raft`. Pass `-c /dev/null` to read no file.
 
 ## Nodes in the environment
 

@@ -66,7 +66,8 @@ pub(super) const TLS_KEYS: &[KeySpec<TlsConfig>] = &[
         },
         doc: "`allow` and `prefer` accept connections with and without TLS, so that a running \
               cluster can [switch](../how-to/security.md#change-a-running-cluster). With `prefer`, the node \
-              also connects with TLS where it can.",
+              also connects with TLS where it can. If any other key of this section is set, this \
+              one must be too.",
     },
     KeySpec {
         name: "Directory",

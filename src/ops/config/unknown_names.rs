@@ -7,14 +7,16 @@ use super::diagnostics::sanitize;
 use super::gate::GATE_KEYS;
 use super::ini::{Document, SectionState, normalize_key};
 use super::keys::KeySpec;
-use super::overrides::{EnvOverrides, FlagOverrides, variable_name};
+use super::near_misses::describe_near_miss;
+use super::overrides::{EnvOverrides, FlagOverrides};
 use super::report::{DiagnosticReport, Origin};
 use super::schema;
 use super::suggest::closest_match;
 use super::tls::TLS_KEYS;
 
 /// The sections other than `[Nodes]` and `[Node.X]`.
-const GLOBAL_SECTIONS: &[&str] = &["Cluster", "Storage", "Snapshot", "Client", "Tls", "Gate"];
+pub(super) const GLOBAL_SECTIONS: &[&str] =
+    &["Cluster", "Storage", "Snapshot", "Client", "Tls", "Gate"];
 
 /// Reports unknown sections in the file. `[Node.X]` sections are checked elsewhere.
 pub(super) fn report_sections(
@@ -48,26 +50,19 @@ pub(super) fn report_flags(
     }
 }
 
-/// Warns about variables that matched no key. They aren't errors, since service managers and
+/// Reports the variables that matched no key. Only near misses are errors, since scripts and
 /// container platforms set their own variables.
 pub(super) fn report_variables(
     environment: &EnvOverrides,
     labels: &[&str],
     report: &mut DiagnosticReport<'_>,
 ) {
-    let mut known = Vec::new();
-    let node_sections = labels.iter().map(|label| format!("Node.{label}"));
-    for section in GLOBAL_SECTIONS.iter().map(|section| (*section).to_owned()).chain(node_sections)
-    {
-        let keys = section_keys(&section, labels).unwrap_or_default();
-        known.extend(keys.into_iter().map(|key| variable_name(&section, key)));
-    }
-    for name in environment.unused() {
-        let hint = closest_match(name, known.iter().map(String::as_str))
-            .map(|suggestion| format!("; did you mean {suggestion}?"))
-            .unwrap_or_default();
-        let message = format!("no key has this name, so it has no effect{hint}");
-        report.warning(&Origin::Environment(name.to_owned()), message);
+    for (name, value) in environment.unused() {
+        let origin = Origin::Environment(name.to_owned());
+        match describe_near_miss(name, value, labels) {
+            Some(message) => report.error(&origin, message),
+            None => report.warning(&origin, "no key has this name, so it has no effect".to_owned()),
+        }
     }
     for service in environment.service_links() {
         let (first_variable, other_variables) =
@@ -118,7 +113,7 @@ fn unknown_section_message(name: &str, labels: &[&str]) -> String {
 }
 
 /// The names of the keys in a section, if the section exists.
-fn section_keys(section: &str, labels: &[&str]) -> Option<Vec<&'static str>> {
+pub(super) fn section_keys(section: &str, labels: &[&str]) -> Option<Vec<&'static str>> {
     fn key_names<T>(keys: &[KeySpec<T>]) -> Vec<&'static str> {
         keys.iter().map(|key| key.name).collect()
     }

@@ -75,9 +75,10 @@ impl LineQueue {
         let _ = self.clone().write_all(text.as_bytes());
     }
 
-    /// Queues an error or a warning, with the priority prefix for `level` on each line.
+    /// Queues an error or a warning, with the priority prefix for `level` on each line. Secrets are
+    /// redacted.
     pub fn print_with_level(&self, level: Level, text: &str) {
-        let priority = self.priority_prefix(level);
+        let (priority, text) = (self.priority_prefix(level), crate::secrets::redact(text));
         self.print(
             &text.split_inclusive('\n').flat_map(|line| [priority, line]).collect::<String>(),
         );

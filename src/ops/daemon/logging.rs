@@ -122,6 +122,7 @@ impl LogHandle {
 
     /// Logs the exit code and the reason why the process exits, and finishes the event recorder.
     pub fn log_exit(&self, code: u8, cause: &impl Display) {
+        let cause = crate::secrets::redact(&cause.to_string());
         // Codes from 128 upwards stand for signals.
         let was_requested = code == exit::CLEAN || code >= exit::from_signal(0);
         match self.format {

@@ -3,6 +3,7 @@
 
 #![allow(missing_docs, reason = "not part of the stable API")]
 
+mod arguments;
 mod audit;
 pub mod exit;
 mod fd_limit;
@@ -27,6 +28,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
+pub use arguments::{check_environment, exit_with_usage_error};
 pub use audit::log_audit_event;
 pub use audit::{AuditThrottle, log_rejection};
 pub use fd_limit::{cap_max_clients, raise_fd_limit};

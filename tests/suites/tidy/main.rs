@@ -21,7 +21,7 @@ const LAYERS: &[(&str, &str)] = &[
     // `messages` and `enumerations` are the exported macros of `etcd`.
     ("src/state/", "machine kv messages enumerations etcd lib"),
     ("src/commands/", "build redis lua etcd lib"),
-    ("src/ops/", "allocator duration proc_memory config metrics daemon lib"),
+    ("src/ops/", "allocator duration proc_memory secrets config metrics daemon lib"),
     (
         DRIVER_DIR,
         "consensus clients service log replica access members snapshots flow execution capacity mod",

@@ -181,6 +181,7 @@ fn parse_with_env(args: &[OsString]) -> Result<ParsedArgs, clap::Error> {
     let is_given = |id: &str| given.value_source(id) == Some(ValueSource::CommandLine);
     crate::cluster_selection::check(&cli, is_given)
         .map_err(|message| with_env.error(ErrorKind::ArgumentConflict, message))?;
+    crate::cluster_selection::keep_default_file(&mut cli.global, is_given("endpoints"));
     let warnings = ignored_options::warnings(&mut cli, &name, is_given);
     Ok(ParsedArgs { cli, warnings })
 }

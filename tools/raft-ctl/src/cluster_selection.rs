@@ -4,7 +4,7 @@ use std::env;
 
 use raft_ctl_args::{Cli, Command, GlobalArgs};
 use raft_ctl_core::context::load_config;
-use raft_ops::config::{Address, NODES_VARIABLE};
+use raft_ops::config::{Address, NO_FILE, NODES_VARIABLE, find_file_for_endpoints};
 
 use crate::ignored_options::changes_cluster;
 
@@ -43,6 +43,20 @@ pub(crate) fn check(cli: &Cli, is_given: impl Fn(&str) -> bool) -> Result<(), St
         )),
         _ => Ok(()),
     }
+}
+
+/// Keeps `RAFT_ENDPOINTS` from cancelling the protections of the default raft.ini. Only
+/// `--endpoints` on the command line does without that file.
+pub(crate) fn keep_default_file(global: &mut GlobalArgs, are_endpoints_given: bool) {
+    if global.config.is_none() && !global.endpoints.is_empty() && !are_endpoints_given {
+        global.config = find_file_for_endpoints();
+    }
+}
+
+/// The variable that makes `RAFT_ENDPOINTS` act like `--endpoints` in `global`, if one is needed.
+pub(crate) fn no_file_variable(global: &GlobalArgs) -> Option<(&'static str, &'static str)> {
+    let skips_file = global.config.is_none() && !global.endpoints.is_empty();
+    (skips_file && find_file_for_endpoints().is_some()).then_some(("RAFT_CONFIG", NO_FILE))
 }
 
 /// Returns an endpoint that isn't known to be a node of the file `--config`.

@@ -25,8 +25,9 @@ use raft_ctl_core::client_cache::ClientCache;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
 use raft_ctl_core::output::Output;
-use raft_ctl_core::{logger, output, signals};
+use raft_ctl_core::{context, logger, output, signals};
 pub use raft_ctl_import::redis::rdb::fuzzing;
+use raft_ops::secrets;
 
 /// The environment variable values that clap treats as true.
 const TRUTHY_VALUES: &[&str] = &["1", "y", "yes", "t", "true", "on"];
@@ -50,7 +51,8 @@ pub fn run() -> ExitCode {
     let format = cli.global.format();
     logger::init(format);
     let mut out = Output::stdout(format);
-    let result = commands::run(cli, &ClientCache::default(), &mut out)
+    let result = context::check_environment()
+        .and_then(|()| commands::run(cli, &ClientCache::default(), &mut out))
         .and_then(|exit| out.flush().map(|()| exit));
     match result {
         Ok(exit) => exit.into(),
@@ -76,16 +78,20 @@ fn report_parse_error(error: &clap::Error, args: &[OsString]) -> Exit {
         }
     }
     // clap embeds arguments and environment variables verbatim in its styled output. So that output
-    // is used only if none of them could control the terminal; otherwise the text is escaped. Print
-    // errors are ignored throughout, since nothing could be done about them.
+    // is used only if none of them is a secret or could control the terminal. Print errors
+    // are ignored throughout, since nothing could be done about them.
     let env_vars = std::env::vars_os().filter(|(name, _)| name.as_bytes().starts_with(b"RAFT_"));
     let mut inputs = args.iter().cloned().chain(env_vars.map(|(_, value)| value));
-    if inputs.all(|text| output::is_terminal_safe(text.to_string_lossy().as_bytes())) {
+    let text = error.render().to_string();
+    let redacted = secrets::redact(&text);
+    if redacted == text
+        && inputs.all(|it| output::is_terminal_safe(it.to_string_lossy().as_bytes()))
+    {
         let _ = error.print();
     } else if error.use_stderr() {
-        output::print_note(error.render().to_string().trim_end());
+        output::print_note(redacted.trim_end());
     } else {
-        let _ = write!(io::stdout(), "{}", output::sanitize(&error.render().to_string()));
+        let _ = write!(io::stdout(), "{}", output::sanitize(&redacted));
     }
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => Exit::Success,

@@ -5,14 +5,14 @@
 use std::env;
 use std::io::{self, Read};
 use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use raft_client::ClientAuth;
 use raft_client::tls::{ServerCertificate, Validity};
-use raft_ops::config::{self, CertificateNames, LoadedConfig, Overrides};
+use raft_ops::config::{self, CertificateNames, Diagnostics, LoadedConfig, Overrides};
 use raft_ops::metrics::Metric;
 use signal_hook::consts::SIGHUP;
 
@@ -48,16 +48,27 @@ impl SighupReceiver {
 /// The raft.ini with which the gate was started.
 pub(crate) struct ConfigFile {
     pub(crate) path: PathBuf,
+    /// Whether `--endpoints` replaces its nodes.
+    pub(crate) has_endpoints: bool,
     pub(crate) loaded: LoadedConfig,
     /// The value of `--node-names`, which overrides `NodeNames`.
     pub(crate) node_names: Option<String>,
+}
+
+/// Reads raft.ini and the environment. With `--endpoints`, they needn't list the nodes.
+pub(crate) fn read_config(path: &Path, has_endpoints: bool) -> Result<LoadedConfig, Diagnostics> {
+    if has_endpoints {
+        config::load_for_endpoints(path, env::vars_os())
+    } else {
+        config::load(path, &Overrides::default(), env::vars_os())
+    }
 }
 
 impl ConfigFile {
     /// Reloads raft.ini and applies its `NodeNames` to `auth`. Returns whether any other setting
     /// has changed, which requires a restart.
     fn reload_node_names(&self, auth: &ClientAuth) -> Result<bool, String> {
-        let loaded = config::load(&self.path, &Overrides::default(), env::vars_os());
+        let loaded = read_config(&self.path, self.has_endpoints);
         let new = loaded.map_err(|errors| errors.format_list())?;
         let old = &self.loaded;
         let names =

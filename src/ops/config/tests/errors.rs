@@ -1,5 +1,6 @@
 //! Tests of invalid configuration files and their exact error messages.
 
+use super::precedence::{load_errors_with, load_with};
 use super::*;
 
 /// Asserts that a file starting with `prefix` has exactly one error, at `column` of the second line
@@ -505,13 +506,37 @@ fn http_address_needs_a_separate_port() {
 }
 
 #[test]
+fn tls_keys_need_a_mode() {
+    let advice = "has no effect without a Mode in [Tls]; set Mode = require to use TLS, or Mode = \
+                  off to stay without it";
+    assert_single_error("[Tls]\nCertificate = a.pem", 15, &format!("Certificate {advice}"));
+    assert_single_error("[Tls]\nDirectory = tls", 13, &format!("Directory {advice}"));
+    let (text, no_flags) = (three_node_ini(""), Overrides::default());
+    assert!(load_errors_with(&text, &no_flags, &[("RAFT_TLS_CA", "a")]).contains(advice));
+    load_with(&text, &no_flags, &[("RAFT_TLS_CA", "a"), ("RAFT_TLS_MODE", "off")]);
+}
+
+#[test]
+fn errors_quote_no_secret() {
+    for lines in [
+        "[Gate]\nPassword = sesame",
+        "[Gate]\nRedis = redis://:sesame@db",
+        "[Gate]\nKey = -----BEGIN PRIVATE KEY-----\nsesame\n-----END PRIVATE KEY-----",
+    ] {
+        let errors = load_errors(&three_node_ini(lines));
+        assert!(!errors.contains("sesame"), "{errors}");
+    }
+}
+
+#[test]
 fn certificate_names_must_cover_all_nodes() {
     let message = "NodeNames has no name for node 3: add one, as 3=DNS:NAME";
-    assert_single_error("[Tls]\nNodeNames = 1=CN:a, 2=CN:b", 13, message);
+    assert_single_error("[Tls]\nNodeNames = 1=CN:a, 2=CN:b\nMode = off", 13, message);
     let message = "UserNames needs NodeNames; for nodes with certificates of `raft-ctl tls`, write \
                    NodeNames = DNS:node-{node}.raft.raft.internal";
-    assert_single_error("[Tls]\nUserNames = ann=CN:a", 13, message);
-    let loaded = load(&three_node_ini("[Tls]\nNodeNames = DNS:{host}\nUserNames = CN:{user}"));
+    assert_single_error("[Tls]\nUserNames = ann=CN:a\nMode = off", 13, message);
+    let loaded =
+        load(&three_node_ini("[Tls]\nMode = off\nNodeNames = DNS:{host}\nUserNames = CN:{user}"));
     let warnings = loaded.unwrap().warnings;
     assert!(
         warnings.iter().any(|warning| warning.to_string().contains("CN=admin")),

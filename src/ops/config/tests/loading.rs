@@ -227,7 +227,7 @@ fn every_key_sets_its_field() {
 
 #[test]
 fn tls_files_default_to_tls_directory() {
-    let loaded = load(&three_node_ini("[Tls]\nDirectory = keys")).unwrap();
+    let loaded = load(&three_node_ini("[Tls]\nMode = off\nDirectory = keys")).unwrap();
     let tls = loaded.tls();
     assert_eq!(tls.mode, TlsMode::Off);
     assert_eq!(tls.ca_file(), Path::new("keys/ca.pem"));

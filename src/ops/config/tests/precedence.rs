@@ -13,12 +13,20 @@ fn overrides_from_flags(values: &[&str]) -> Overrides {
     }
 }
 
-fn load_with(text: &str, overrides: &Overrides, variables: &[(&str, &str)]) -> LoadedConfig {
+pub(super) fn load_with(
+    text: &str,
+    overrides: &Overrides,
+    variables: &[(&str, &str)],
+) -> LoadedConfig {
     parse("raft.ini", text.as_bytes(), overrides, variables.iter().copied())
         .unwrap_or_else(|errors| panic!("{errors}"))
 }
 
-fn load_errors_with(text: &str, overrides: &Overrides, variables: &[(&str, &str)]) -> String {
+pub(super) fn load_errors_with(
+    text: &str,
+    overrides: &Overrides,
+    variables: &[(&str, &str)],
+) -> String {
     match parse("raft.ini", text.as_bytes(), overrides, variables.iter().copied()) {
         Ok(_) => panic!("expected an error"),
         Err(errors) => errors.to_string(),
@@ -94,24 +102,23 @@ fn non_config_variables_are_ignored() {
 }
 
 #[test]
-fn unknown_variable_causes_warning() {
+fn unknown_variable_causes_warning_unless_it_is_a_near_miss() {
     let variables = [
         ("RAFT_CLUSTER_ELECTIONTIMOUT", "1s"),
-        ("RAFT_NODE_SERVICE_HOST", "10.0.0.1"),
+        ("RAFT_NODE_D_PORT", "1"),
         ("RAFT_NODE_A_PROT", "1"),
     ];
-    let loaded = load_with(&three_node_ini(""), &Overrides::default(), &variables);
     assert_eq!(
-        format_warnings(&loaded),
-        [
-            "environment RAFT_CLUSTER_ELECTIONTIMOUT: warning: no key has this name, so it has \
-             no effect; did you mean RAFT_CLUSTER_ELECTIONTIMEOUT?",
-            "environment RAFT_NODE_A_PROT: warning: no key has this name, so it has no effect; did \
-             you mean RAFT_NODE_A_PORT?",
-            "environment RAFT_NODE_SERVICE_HOST: warning: no key has this name, so it has no \
-             effect",
-        ]
+        load_errors_with(&three_node_ini(""), &Overrides::default(), &variables),
+        "environment RAFT_CLUSTER_ELECTIONTIMOUT: error: no setting has this name; rename it to \
+         RAFT_CLUSTER_ELECTIONTIMEOUT, or unset it\n\
+         environment RAFT_NODE_A_PROT: error: no setting has this name; rename it to \
+         RAFT_NODE_A_PORT, or unset it\n\
+         environment RAFT_NODE_D_PORT: warning: no key has this name, so it has no effect\n\
+         2 errors; nothing was started"
     );
+    let loaded = load_with(&three_node_ini(""), &Overrides::default(), &variables[1..2]);
+    assert_eq!(loaded.warnings.len(), 1);
 }
 
 /// The variables that Kubernetes sets in each pod for the service `raft-node-a`, whose port is

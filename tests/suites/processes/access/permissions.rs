@@ -8,6 +8,7 @@ use raft_client::{Client, ClientAuth, ClientError};
 use raft_state::kv;
 use raft_state::kv::{Action, Operation, PermissionChange, TokenHash, TransactionBuilder};
 use raft_test_cluster::harness::{Cluster, ClusterSpec, assert_contains, raw};
+use raft_test_support::certificates::write_private_file;
 use raft_wire::{AUTH_TOKEN, Authentication, RejectionCode, ReplyBody, RequestBody};
 
 use crate::gate::{Gate, redis_query};
@@ -101,7 +102,7 @@ fn every_node_accepts_new_token_immediately() {
     cluster.ctl("role set root --admin");
     cluster.ctl("user add ann --role root");
     let token = cluster.ctl("user token ann");
-    fs::write(cluster.directory().join("token"), token).expect("failed to write the file");
+    write_private_file(&cluster.directory().join("token"), &token);
     for id in cluster.ids() {
         cluster.ctl(&format!("--node {id} --token-file token ping"));
     }
@@ -128,7 +129,7 @@ fn tls_client_is_identified_by_certificate_or_token() {
     assert_contains(&rejection, &["a client that isn't a user"]);
     cluster.ctl("user add bob --role billing");
     let token = cluster.ctl("user token bob");
-    fs::write(cluster.directory().join("token"), token).expect("failed to write the file");
+    write_private_file(&cluster.directory().join("token"), &token);
     for credentials in ["--cert tls/user-bob.pem", "--token-file token"] {
         cluster.ctl(&format!("{credentials} put billing/1 v"));
         assert_contains(
@@ -149,7 +150,7 @@ fn enable_permissions<const N: usize>(cluster: &Cluster, names: [&str; N]) -> [S
     };
     let tokens = names.map(|name| add_user(name, &format!("--read {name}/ --write {name}/")));
     let file = cluster.directory().join("token");
-    fs::write(&file, add_user("root", "--admin")).expect("failed to write the file");
+    write_private_file(&file, &add_user("root", "--admin"));
     cluster.ctl("user enable root --token-file token");
     tokens
 }

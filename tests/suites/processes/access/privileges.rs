@@ -12,6 +12,7 @@ use raft_state::kv::{Permissions, Privilege};
 use raft_test_cluster::harness::{
     Cluster, ClusterSpec, assert_contains, binary_path, json_string_field, raw, repo_path, wait_for,
 };
+use raft_test_support::certificates::write_private_file;
 use raft_wire::{Consistency, ReplyBody, RequestBody};
 
 use crate::gate::{Gate, cluster_with_gate};
@@ -29,8 +30,7 @@ fn start_cluster() -> Cluster {
         cluster.ctl(&format!("role set {name} {role_flags}"));
         cluster.ctl(&format!("user add {name} --role {name}"));
         let token = cluster.ctl(&format!("user token {name}"));
-        fs::write(cluster.directory().join(format!("{name}.token")), token)
-            .expect("failed to write the file");
+        write_private_file(&cluster.directory().join(format!("{name}.token")), &token);
     }
     cluster.ctl("user enable admin");
     cluster
@@ -162,7 +162,7 @@ fn audit_events_have_user_and_address_but_no_keys_or_tokens() {
     let denial_event =
         wait_for_event(&cluster, &[r#""event":"request_denied","user":"bot","address":"127."#]);
     assert_contains(&denial_event, &[r#""reason":"user bot may not write (hidden)","count":1"#]);
-    fs::write(cluster.directory().join("wrong.token"), "guessed").unwrap();
+    write_private_file(&cluster.directory().join("wrong.token"), "guessed");
     // The client retries until its timeout, since the token might be new.
     let _client = cluster.start_ctl("--token-file wrong.token get secret");
     wait_for_event(&cluster, &[r#""event":"login_failed","user":"-","address":"127."#]);

@@ -34,6 +34,7 @@ use raft_test_cluster::harness::{
     CONVERGING, Cluster, ClusterSpec, NO_LOG_RETENTION, Process, ProcessOutput, TestVolume,
     assert_contains, json_string_field, number_after, run, wait_for, wait_for_recovery, wait_until,
 };
+use raft_test_support::certificates::write_private_file;
 use redis::Commands;
 use rustix::process::Signal;
 
@@ -472,7 +473,7 @@ fn archiver_needs_only_backup_privilege() {
         cluster.ctl(&format!("role set may-{privilege} --{privilege}"));
         cluster.ctl(&format!("user add {privilege} --role may-{privilege}"));
         let token = cluster.ctl(&format!("user token {privilege}"));
-        fs::write(cluster.directory().join(privilege), token).unwrap();
+        write_private_file(&cluster.directory().join(privilege), &token);
     }
     cluster.ctl("user enable admin --token-file admin");
     let archive = Archive::local();

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use raft_test_cluster::harness::{
     Cluster, ClusterSpec, Process, assert_contains, binary_path, isolated_command, wait_until,
 };
+use raft_test_support::certificates::write_private_file;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -262,8 +263,10 @@ fn report_records_its_circumstances_and_what_the_user_may_not_see() {
     }
     for name in ["root", "app"] {
         cluster.ctl(&format!("user add {name} --role {name}"));
-        fs::write(cluster.directory().join(name), cluster.ctl(&format!("user token {name}")))
-            .unwrap();
+        write_private_file(
+            &cluster.directory().join(name),
+            &cluster.ctl(&format!("user token {name}")),
+        );
     }
     cluster.ctl("--token-file root user enable root");
     let report = run_bench(&cluster, "put --requests 200 --token-file app");

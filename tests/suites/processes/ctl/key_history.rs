@@ -4,6 +4,7 @@
 use raft_client::{AsyncClient, Client, ClientAuth, ClientError, Value, ValueAt};
 use raft_model::Index;
 use raft_test_cluster::harness::{Cluster, ClusterSpec, assert_contains, number_after};
+use raft_test_support::certificates::write_private_file;
 
 /// Runs a write command of `raft-ctl`, and returns the index of its log entry.
 fn run_write(cluster: &Cluster, line: &str) -> u64 {
@@ -103,7 +104,7 @@ fn history_requires_read_permission() {
     }
     let [_, secret_index] = ["put open v", "put secret v"].map(|line| run_write(&cluster, line));
     let token_file = cluster.directory().join("token");
-    std::fs::write(&token_file, cluster.ctl("user token ann")).unwrap();
+    write_private_file(&token_file, &cluster.ctl("user token ann"));
     let auth =
         ClientAuth::new().token(cluster.ctl("user token bot").trim_end().as_bytes()).unwrap();
     cluster.ctl(&format!("user enable ann --token-file {}", token_file.display()));

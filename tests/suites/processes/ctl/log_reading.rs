@@ -3,7 +3,6 @@
 //! An entry's `date` is wall-clock time. Its `time` is log time, which doesn't advance during an
 //! outage. Exit code 7 means corrupt data.
 
-use std::fs;
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 use std::thread;
@@ -13,6 +12,7 @@ use raft_test_cluster::harness::{
     Cluster, ClusterSpec, NO_LOG_RETENTION, assert_contains, copy_directory, data_files,
     find_in_file, flip_file_bit, number_after, repo_path, run, wait_for, wait_until,
 };
+use raft_test_support::certificates::write_private_file;
 use serde_json::Value;
 
 use crate::archive::Archive;
@@ -347,7 +347,7 @@ fn log_displays_filters_and_aggregates_users_and_prefixes() {
     for user in ["ann", "bob"] {
         cluster.ctl(&format!("user add {user} --role root"));
         let token = cluster.ctl(&format!("user token {user}"));
-        fs::write(cluster.directory().join(user), token).expect("failed to write the file");
+        write_private_file(&cluster.directory().join(user), &token);
     }
     cluster.ctl("user enable ann --token-file ann");
     put(&cluster, "user:1 a --token-file ann");
@@ -384,7 +384,7 @@ fn administrative_entries_show_their_author_and_outcome() {
     for user in ["ann", "bob"] {
         cluster.ctl(&format!("user add {user} --role root"));
         let token = cluster.ctl(&format!("user token {user}"));
-        fs::write(cluster.directory().join(user), token).expect("failed to write the file");
+        write_private_file(&cluster.directory().join(user), &token);
     }
     cluster.ctl("user enable ann --token-file ann");
     cluster.ctl("session open job --token-file bob");

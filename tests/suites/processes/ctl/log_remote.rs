@@ -13,6 +13,7 @@ use raft_test_cluster::harness::{
     data_files, find_in_file, flip_file_bit, make_leader, number_after, raft_command, run,
     wait_until,
 };
+use raft_test_support::certificates::write_private_file;
 use serde_json::Value;
 
 use super::log_reading::{compact_log, parse_json_lines, put};
@@ -489,7 +490,7 @@ fn reading_over_the_network_needs_the_backup_privilege() {
         cluster.ctl(&format!("role set {role} --{role}"));
         cluster.ctl(&format!("user add {role}-user --role {role}"));
         let token = cluster.ctl(&format!("user token {role}-user"));
-        fs::write(cluster.directory().join(role), token).unwrap();
+        write_private_file(&cluster.directory().join(role), &token);
     }
     cluster.ctl("user enable admin-user --token-file admin");
     for line in ["dump", "tail -f", "stat", "diff 1"] {

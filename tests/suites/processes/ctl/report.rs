@@ -9,6 +9,7 @@ use raft_storage::EVENT_FILES;
 use raft_test_cluster::harness::{
     Cluster, ClusterSpec, assert_contains, json_string_field, run, wait_until,
 };
+use raft_test_support::certificates::write_private_file;
 use rustix::process::Signal;
 
 use crate::gate::{Gate, redis_query};
@@ -51,7 +52,7 @@ fn no_key_value_token_or_private_key_reaches_the_report() {
     cluster.ctl("role set narrow --read planted/own/");
     cluster.ctl("user add bot --role narrow");
     let token = cluster.ctl("user token bot").trim_end().to_owned();
-    fs::write(cluster.directory().join("bot.token"), &token).unwrap();
+    write_private_file(&cluster.directory().join("bot.token"), &token);
     cluster.ctl("user enable admin");
     cluster.try_ctl("put planted/denied planted-value --token-file bot.token").expect_code(6);
     cluster.ctl("export");
@@ -79,8 +80,11 @@ fn no_key_value_token_or_private_key_reaches_the_report() {
     cluster.write_config(&config);
 
     wait_until("the gate to report the logins", || cluster.ctl("events").contains("login_failed"));
-    // The raw events contain the secrets, so the report has to redact them.
-    assert_contains(&cluster.ctl("events"), &[CANARY, &token, &secrets[1], &digest]);
+    // The raw events contain users' text, so the report has to redact it.
+    let events = cluster.ctl("events");
+    assert_contains(&events, &[CANARY, &digest]);
+    let records = events + &cluster.node(1).output();
+    assert!(!records.contains(&token) && !records.contains(&secrets[1]), "{records}");
     secrets.extend([token, digest]);
     let expected = [
         "permissions_changed",

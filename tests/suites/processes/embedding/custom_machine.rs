@@ -7,10 +7,10 @@
 mod machine;
 
 use std::collections::BTreeMap;
+use std::env;
 use std::process::Command;
 use std::sync::mpsc::channel;
 use std::time::Duration;
-use std::{env, fs};
 
 use machine::Ledger;
 use raft_client::{Client, ClientError, Options, Pipeline};
@@ -21,6 +21,7 @@ use raft_test_cluster::harness::{
     CONVERGING, Cluster, ClusterSpec, NO_LOG_RETENTION, Process, WAIT_TIMEOUT, binary_path,
     isolated_command, make_leader, raft_ctl, wait_for, wait_for_recovery, wait_until,
 };
+use raft_test_support::certificates::write_private_file;
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 
@@ -202,7 +203,7 @@ fn ledger_supports_tls_and_users() {
     }
     let token = retry_ctl(&cluster, "user token boss --json");
     let token = token.split("\"token\":\"").nth(1).and_then(|rest| rest.split('"').next());
-    fs::write(cluster.directory().join("token"), token.unwrap()).unwrap();
+    write_private_file(&cluster.directory().join("token"), token.unwrap());
     retry_ctl(&cluster, "--token-file token user enable boss");
     // The ledger's client has the certificate of the user admin.
     assert_eq!(balances(&cluster), "ann 100\n");

@@ -11,6 +11,7 @@ use std::process::Command;
 use raft_test_cluster::harness::{
     Cluster, ClusterSpec, PreviousRelease, binary_path, repo_path, wait_for, wait_until,
 };
+use raft_test_support::certificates::write_private_file;
 use redis::{Commands, Connection, Value};
 use rustix::process::Signal;
 
@@ -194,7 +195,7 @@ fn with_permissions_gates_see_only_gates_of_same_user() {
     let bot_sentinel = Sentinel::start(&cluster, &["--token-file", "bot.token"]);
     let flags = ["--require-login", "--cert", "tls/user-gate.pem"];
     let first = Sentinel::start(&cluster, &flags);
-    fs::write(cluster.directory().join("word"), "sesame").expect("failed to write the file");
+    write_private_file(&cluster.directory().join("word"), "sesame");
     let flags = [&flags[..], &["--sentinel-password-file", "word"]].concat();
     let mut second = Sentinel::start(&cluster, &flags);
     assert_eq!(redis_query(&mut second.client, &format!("AUTH {token}")), Ok(()));

@@ -1,12 +1,14 @@
 //! Tests that Redis and etcd clients log in to the gate as cluster users, and get those users'
 //! permissions.
 
-use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::path::Path;
 
-use raft_test_cluster::harness::{Cluster, ClusterSpec, PreviousRelease, binary_path};
+use raft_test_cluster::harness::{
+    Cluster, ClusterSpec, PreviousRelease, assert_contains, binary_path, wait_until,
+};
+use raft_test_support::certificates::write_private_file;
 
 use super::{Gate, PythonWorker, etcd, kill_leaders};
 
@@ -25,7 +27,7 @@ pub(super) fn start_with_users(gate_binary: &Path) -> (Cluster, Gate, [String; 2
     });
     cluster.ctl("user enable admin");
     assert_eq!(cluster.ctl("user whoami"), "admin\n");
-    fs::write(cluster.directory().join("bot.token"), &tokens[0]).expect("failed to write the file");
+    write_private_file(&cluster.directory().join("bot.token"), &tokens[0]);
     assert_eq!(cluster.ctl("user whoami --token-file bot.token"), "bot\n");
     let flags = ["--require-login", "--cert", "tls/user-gate.pem"];
     let gate = Gate::start_binary(&cluster, gate_binary, &flags);
@@ -77,6 +79,39 @@ fn wait_command_counts_only_follower_needed_for_majority() {
     assert_eq!(super::redis_query(&mut connection, &format!("AUTH bot {bot_token}")), Ok(()));
     assert_eq!(super::redis_query(&mut connection, "WAIT 2 0"), Ok(1));
     assert_eq!(super::redis_query(&mut connection, "WAITAOF 1 1 0"), Ok((1, 1)));
+}
+
+#[test]
+fn removed_token_stops_working_while_permissions_are_off() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let [bot_token, cat_token] = ["bot", "cat"].map(|name| {
+        cluster.ctl(&format!("user add {name}"));
+        cluster.ctl(&format!("user token {name}")).trim_end().to_owned()
+    });
+    let gate = Gate::start_with(&cluster, &["--require-login"]);
+    let query = super::redis_query::<String>;
+    let [mut bot, mut cat] = [&bot_token, &cat_token].map(|token| {
+        let mut connection = gate.connect();
+        assert_eq!(query(&mut connection, &format!("AUTH {token}")).as_deref(), Ok("OK"));
+        connection
+    });
+    let send = |token: &str, path, body| {
+        let mut client = etcd::EtcdClient::connect(&gate);
+        client.send_with_headers(&format!("Authorization: {token}\r\n"), path, body);
+        client
+    };
+    let put = |token| send(token, "kv/put", r#"{"key":"aw==","value":"dg=="}"#).read_response();
+    assert_contains(&put(&bot_token), &["revision"]);
+    let mut watch = send(&bot_token, "watch", r#"{"create_request":{"key":"aw=="}}"#);
+    watch.wait_for("created");
+
+    cluster.ctl("user rm bot");
+    assert_contains(&put(&bot_token), &["invalid auth token"]);
+    assert_contains(&put(&cat_token), &["revision"]);
+    assert_contains(&watch.wait_for("result"), &["canceled"]);
+    assert!(query(&mut gate.connect(), &format!("AUTH {bot_token}")).is_err());
+    wait_until("the connection to close", || query(&mut bot, "SET k v").is_err());
+    assert_eq!(query(&mut cat, "SET k v").as_deref(), Ok("OK"));
 }
 
 #[test]

@@ -8,7 +8,6 @@ mod existing_keys;
 mod from_redis;
 mod import;
 
-use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
@@ -16,6 +15,7 @@ use raft_commands::etcd::lease_session_name;
 use raft_test_cluster::harness::{
     Cluster, Process, ProcessOutput, assert_contains, number_after, run, wait_until,
 };
+use raft_test_support::certificates::write_private_file;
 use rustix::process::Signal;
 
 use crate::ctl::collections::{self, ALL_TYPES_EXPORT};
@@ -93,7 +93,7 @@ impl EtcdServer<'_> {
 }
 
 fn write_file(cluster: &Cluster, name: &str, text: &str) {
-    fs::write(cluster.directory().join(name), text).expect("failed to write the file");
+    write_private_file(&cluster.directory().join(name), text);
 }
 
 /// Returns the remaining TTL of `key` according to an export.

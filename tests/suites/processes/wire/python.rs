@@ -11,6 +11,7 @@ use raft_test_cluster::harness::{
     wait_for,
 };
 use raft_test_support::certificates::TestCa;
+use raft_test_support::certificates::write_private_file;
 
 use super::{MAGIC_BYTES, read_message};
 
@@ -59,7 +60,7 @@ fn enable_permissions(cluster: &Cluster) -> String {
     cluster.ctl("role set root --admin");
     cluster.ctl("user add ann --role root");
     let token = cluster.ctl("user token ann");
-    fs::write(cluster.directory().join("token"), &token).expect("failed to write the token");
+    write_private_file(&cluster.directory().join("token"), &token);
     cluster.ctl("user enable ann --token-file token");
     token.trim().to_owned()
 }

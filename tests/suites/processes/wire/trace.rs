@@ -1,8 +1,7 @@
 //! Tests of the wire trace that `--log trace` enables.
 
-use std::fs;
-
 use raft_test_cluster::harness::{Cluster, ClusterSpec, make_leader, wait_until};
+use raft_test_support::certificates::write_private_file;
 
 use crate::gate::{Gate, redis_query};
 
@@ -25,7 +24,7 @@ fn trace_logs_peer_and_client_messages_without_tokens_or_values() {
     cluster.ctl("role set root --admin");
     cluster.ctl("user add ann --role root");
     let token = cluster.ctl("user token ann");
-    fs::write(cluster.directory().join("token"), &token).unwrap();
+    write_private_file(&cluster.directory().join("token"), &token);
     cluster.ctl("put user:1 secret-value --token-file token");
     cluster.ctl("get user:1");
     cluster.try_ctl("incr user:1");

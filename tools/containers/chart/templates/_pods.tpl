@@ -44,8 +44,13 @@ volumes:
   {{- if include "raft.hasTls" $root }}
   {{- include "raft.tlsVolume" . | nindent 2 }}
   {{- end }}
-  {{- range $values.extraVolumes }}
-  - {{ toJson . }}
+  {{- range $volume := deepCopy ($values.extraVolumes | default list) }}
+  {{- /* The programs reject a token or key that everybody may read, which is the default of a Secret. */}}
+  {{- $files := $volume.secret | default $volume.projected }}
+  {{- if and $files ($root.Values.podSecurityContext).fsGroup (not (hasKey $files "defaultMode")) }}
+  {{- $_ := set $files "defaultMode" 0440 }}
+  {{- end }}
+  - {{ toJson $volume }}
   {{- end }}
 {{- end }}
 

@@ -55,7 +55,8 @@ pub struct GlobalArgs {
         env = "RAFT_ENDPOINTS",
         long_help = "Connect to these nodes, given as HOST:PORT,HOST:PORT, instead of the \
                      configured ones. One reachable node is enough to discover the others. \
-                     Without --config, no file is read, so TLS needs --ca."
+                     Without --config, no file is read, so TLS needs --ca. With RAFT_ENDPOINTS \
+                     instead of this option, TLS and the cluster's name in raft.ini still apply."
     )]
     pub endpoints: Vec<String>,
 

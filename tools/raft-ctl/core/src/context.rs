@@ -1,12 +1,15 @@
 //! Resolves the global options and raft.ini into the endpoints, credentials and client options of a
 //! command.
 
+use std::env;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use raft_client::{Client, ClientAuth, ClientError, ClientSetup, Endpoint, Options};
 use raft_ctl_args::{Consistency, GlobalArgs};
-use raft_ops::config::{self, Config, DEFAULT_PATHS, LoadedConfig, Overrides};
+use raft_ops::config::{
+    self, Config, DEFAULT_PATHS, Diagnostics, LoadedConfig, NO_FILE, NODES_VARIABLE, Overrides,
+};
 
 use crate::client_cache::{ClientCache, ClientGuard};
 use crate::codes::ErrorCode;
@@ -25,7 +28,7 @@ pub struct Context {
     pub endpoints: Vec<Endpoint>,
     /// Whether to use only `endpoints`, even if they redirect to other nodes.
     pub fixed_endpoints: bool,
-    /// The configuration, if one was read.
+    /// The configuration, if it lists nodes.
     pub config: Option<Config>,
     /// The client's credentials, and the settings for authenticating nodes.
     pub auth: ClientAuth,
@@ -36,18 +39,21 @@ pub struct Context {
 }
 
 impl Context {
-    /// Resolves the options, and loads the configuration unless only `--endpoints` is given.
+    /// Resolves the options, and loads the configuration. With `--endpoints`, the default file
+    /// isn't read.
     pub fn new(global: GlobalArgs) -> Result<Context, CliError> {
         let explicit_endpoints = parse_endpoints(&global.endpoints)?;
-        // With --endpoints, no configuration is needed.
-        let needs_config = global.config.is_some() || explicit_endpoints.is_empty();
-        let loaded = needs_config.then(|| load_config(&global)).transpose()?;
-        let has_cluster_name = |loaded: &&LoadedConfig| loaded.is_set("Cluster", "Name");
-        let cluster_name = loaded
-            .as_ref()
-            .filter(has_cluster_name)
-            .map(|loaded| loaded.config.cluster.name.clone());
-        let tls = loaded.as_ref().map(LoadedConfig::tls);
+        let loaded = if explicit_endpoints.is_empty() {
+            load_config(&global)?
+        } else {
+            load_for_endpoints(global.config.as_deref())?
+        };
+        let cluster = &loaded.config.cluster;
+        let cluster_name = loaded.is_set("Cluster", "Name").then(|| cluster.name.clone());
+        let has_tls_section = global.config.is_some()
+            || explicit_endpoints.is_empty()
+            || loaded.is_set("Tls", "Mode");
+        let tls = has_tls_section.then(|| loaded.tls());
         let certificate_names =
             config::CertificateNames::from_config_and_flag(tls, global.node_names.as_deref());
         let auth = global.auth_files().load_with(tls, certificate_names.map_err(CliError::usage)?);
@@ -60,8 +66,8 @@ impl Context {
         {
             log::warn!("{warning}");
         }
-        let config = loaded.map(|loaded| loaded.config);
-        let auth = auth.cluster_id(config.as_ref().and_then(|config| config.cluster.cluster_id));
+        let auth = auth.cluster_id(cluster.cluster_id);
+        let config = Some(loaded.config).filter(|config| !config.nodes.is_empty());
         let configured_endpoints =
             config.as_ref().map_or(Vec::new(), |config| Options::from_config(config).endpoints);
         // Look up the node ids and labels of explicit endpoints in the configuration.
@@ -208,11 +214,29 @@ pub fn load_config(global: &GlobalArgs) -> Result<LoadedConfig, CliError> {
         CliError::new(ErrorCode::Configuration, message)
             .hint("name one with --config FILE, or the nodes with --endpoints HOST:PORT,...")
     })?;
-    config::load(&file, &Overrides::default(), std::env::vars_os()).map_err(|errors| {
-        CliError::new(ErrorCode::Configuration, format!("{} can't be used", file.display()))
-            .diagnostics(&errors)
-            .hint("nothing was sent; `raft --check-config` shows the whole configuration")
-    })
+    let loaded = config::load(&file, &Overrides::default(), env::vars_os());
+    loaded.map_err(|errors| config_error(&file, &errors))
+}
+
+/// Loads the configuration that applies beside explicit endpoints. Without a file, that is what the
+/// environment asks for.
+fn load_for_endpoints(file: Option<&Path>) -> Result<LoadedConfig, CliError> {
+    let variables = env::vars_os().filter(|(name, _)| file.is_some() || name != NODES_VARIABLE);
+    let file = file.unwrap_or(Path::new(NO_FILE));
+    config::load_for_endpoints(file, variables).map_err(|errors| config_error(file, &errors))
+}
+
+/// Fails if the name of an environment variable is misspelled.
+pub fn check_environment() -> Result<(), CliError> {
+    config::check_variables(env::vars_os())
+        .map_err(|errors| config_error(NO_FILE.as_ref(), &errors))
+}
+
+fn config_error(file: &Path, errors: &Diagnostics) -> CliError {
+    let source = if file == Path::new(NO_FILE) { Path::new("the environment") } else { file };
+    CliError::new(ErrorCode::Configuration, format!("{} can't be used", source.display()))
+        .diagnostics(errors)
+        .hint("nothing was sent; `raft --check-config` shows the whole configuration")
 }
 
 pub(crate) fn find_node<'a>(

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use clap::error::ErrorKind;
 use raft_ops::config::Diagnostics;
+use raft_ops::secrets;
 use serde::Serialize;
 
 use crate::codes::ErrorCode;
@@ -160,15 +161,38 @@ impl CliError {
         }
     }
 
+    /// The error without the secrets that it may quote.
+    fn redacted(&self) -> CliError {
+        // These quote arguments that may be anything. Other errors may quote a stored key, which can
+        // look like a token.
+        let quotes_arguments = matches!(
+            self.code,
+            ErrorCode::Usage
+                | ErrorCode::Configuration
+                | ErrorCode::LocalIo
+                | ErrorCode::BadPermissions
+        );
+        let redact = |text: &String| {
+            if quotes_arguments { secrets::redact(text) } else { secrets::redact_urls(text).into() }
+        };
+        CliError {
+            message: redact(&self.message),
+            details: self.details.iter().map(redact).collect(),
+            hint: self.hint.as_ref().map(redact),
+            ..self.clone()
+        }
+    }
+
     /// Prints the error to standard error. If `json` is set, also prints it to standard output as a
     /// JSON object.
     pub fn report(&self, json: bool) {
         if self.is_broken_pipe {
             return;
         }
-        let mut lines = vec![format!("{} {}", styled(ERROR_STYLE, "error:"), self.message)];
-        lines.extend(self.details.iter().map(|detail| format!("  {detail}")));
-        if let Some(hint) = &self.hint {
+        let CliError { message, details, hint, .. } = self.redacted();
+        let mut lines = vec![format!("{} {message}", styled(ERROR_STYLE, "error:"))];
+        lines.extend(details.iter().map(|detail| format!("  {detail}")));
+        if let Some(hint) = hint {
             lines.push(format!("  {} {hint}", styled(BOLD, "hint:")));
         }
         if let Some(width) = stderr_width() {
@@ -183,15 +207,16 @@ impl CliError {
 
     /// The object that `--json` prints.
     pub fn to_json(&self) -> String {
+        let CliError { message, details, hint, .. } = self.redacted();
         let envelope = ErrorEnvelope {
             v: JSON_VERSION,
             outcome: self.code.outcome(),
             exit: self.exit_code().code(),
             error: ErrorObject {
                 code: self.code.name(),
-                message: &self.message,
-                details: &self.details,
-                hint: self.hint.as_deref(),
+                message: &message,
+                details: &details,
+                hint: hint.as_deref(),
                 retry_safe: self.code.is_retry_safe(),
             },
         };

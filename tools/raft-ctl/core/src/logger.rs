@@ -9,6 +9,7 @@ use log::{Level, LevelFilter, Log, Metadata, Record};
 use raft_ctl_args::OutputFormat;
 use raft_model::log_target;
 use raft_ops::daemon::{LineQueue, supports_color};
+use raft_ops::secrets::redact_urls;
 
 use crate::output::{self, WARNING_STYLE, styled};
 
@@ -72,7 +73,7 @@ impl Log for StderrLogger {
         if !self.enabled(record.metadata()) {
             return;
         }
-        let message = record.args().to_string();
+        let message = redact_urls(&record.args().to_string()).into_owned();
         let mut last_printed = self.last_printed.lock().expect("the logger mutex is not poisoned");
         last_printed.retain(|_, printed_at| printed_at.elapsed() < REPEAT_INTERVAL);
         if !last_printed.contains_key(&message) {

@@ -80,8 +80,9 @@ impl RemoteServer {
         })?;
         // The file overrides the URL, and the URL overrides the environment.
         if let Some(file) = &args.from_password_file {
-            let password =
-                read_password(file).map_err(|error| CliError::file_io(file, "read", &error))?;
+            // The password may have been given in place of the path, so that isn't quoted.
+            let password = read_password(file)
+                .map_err(|error| CliError::local_io("--from-password-file can't be read", error))?;
             remote.password = Some(password);
         } else if remote.password.is_none() {
             remote.password = std::env::var(PASSWORD_ENV_VAR).ok().and_then(non_empty);

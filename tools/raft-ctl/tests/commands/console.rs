@@ -219,8 +219,12 @@ fn prompt_history_omits_commands_with_values() {
     let cluster = FakeCluster::start(NodeBehavior::Healthy);
     let directory = tempfile::tempdir().unwrap();
     let state_dir = directory.path().display().to_string();
-    let keystrokes = "put a 'two\nlines'\nSET c secret\nget a\n get b\nhealth\nexit\n";
-    let (code, screen) = run_interactive(&cluster, "shell", keystrokes, &state_dir);
+    let keystrokes = format!(
+        "put a 'two\nlines'\nSET c secret\nget a\n get b\nAUTH secret\nget x://secret@host\n\
+         get a --token-file {}\nhealth\nexit\n",
+        "5e".repeat(32)
+    );
+    let (code, screen) = run_interactive(&cluster, "shell", &keystrokes, &state_dir);
     assert_eq!(code, 0, "{screen}");
     assert!(screen.contains("two\r\nlines\r\n"), "{screen}");
     assert!(screen.contains("1 voter up"), "{screen}");

@@ -60,7 +60,8 @@ fn client_tls_script_mirrors_only_client_files() {
     let [config, source_dir, copy_dir] =
         ["raft.ini", "tls", "copy"].map(|name| host.path().join(name));
     let nodes = "[Nodes]\nNode1 = A\n[Node.A]\nHost = 127.0.0.1\nPort = 3111\n";
-    fs::write(&config, format!("[Tls]\nDirectory = {}\n{nodes}", source_dir.display())).unwrap();
+    fs::write(&config, format!("[Tls]\nMode = off\nDirectory = {}\n{nodes}", source_dir.display()))
+        .unwrap();
     fs::create_dir(&copy_dir).unwrap();
     let run_tls = |args: &[&str]| {
         let output = raft_ctl(&[&["-c", config.to_str().unwrap(), "tls"], args].concat(), b"");

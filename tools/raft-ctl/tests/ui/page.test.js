@@ -269,7 +269,8 @@ async function usesTheRightsOfTheCaller() {
   for (const [name, rights] of Object.entries(roles)) {
     await cluster.ctl(`role set ${name} ${rights}`);
     await cluster.ctl(`user add ${name} --role ${name}`);
-    writeFileSync(join(cluster.directory, name), await cluster.ctl(`user token ${name}`));
+    const token = await cluster.ctl(`user token ${name}`);
+    writeFileSync(join(cluster.directory, name), token, { mode: 0o600 });
   }
   await cluster.ctl("--token-file root user enable root");
 

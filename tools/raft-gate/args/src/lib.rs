@@ -33,7 +33,7 @@ pub struct GateArgs {
     pub config: Option<PathBuf>,
 
     /// Connect to these nodes instead of the configured ones; one running node is enough to
-    /// discover the others
+    /// discover the others. The other settings in raft.ini still apply, unless you pass -c /dev/null
     #[arg(
         short,
         long,

@@ -15,7 +15,9 @@ use log::{Level, LevelFilter};
 use raft_client::tls::ServerCertificate;
 use raft_client::{ClientAuth, Options};
 use raft_gate_args::GateArgs;
-use raft_ops::config::{self, DEFAULT_PATHS, GateConfig, LoadedConfig, Location, Overrides};
+use raft_ops::config::{
+    self, CertificateNames, DEFAULT_PATHS, GateConfig, LoadedConfig, Location, NO_FILE,
+};
 use raft_ops::daemon::exit::{CLEAN, CONFIGURATION};
 use raft_ops::daemon::{self, EventSource, LineQueue, LogHandle, LogOptions};
 use rustix::process::{Resource, getrlimit};
@@ -23,7 +25,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook_mio::v1_0::Signals;
 
 use crate::cluster::{self, ClusterInfo};
-use crate::credentials::{ConfigFile, GateCredentials, SighupReceiver};
+use crate::credentials::{ConfigFile, GateCredentials, SighupReceiver, read_config};
 use crate::etcd::{self, EtcdServer};
 use crate::exit::ExitReason;
 use crate::redis::gate::GateSettings;
@@ -38,7 +40,7 @@ const RESERVED_FDS: u64 = 64;
 const MAX_CLIENT_MEMORY_BYTES: usize = 512 << 20;
 
 pub fn run() -> ExitCode {
-    let args = GateArgs::parse();
+    let args = GateArgs::try_parse().unwrap_or_else(|error| daemon::exit_with_usage_error(&error));
     let inherited = InheritedSockets::from_env();
     let mut restart = None;
     let exit_code =
@@ -82,22 +84,28 @@ fn run_gate(
     });
     let signals = signals
         .map_err(|error| fail(ExitReason::System { action: "install signal handlers", error }))?;
-    let path = match (&args.config, args.endpoints.is_empty()) {
-        // The nodes are given, so no file is needed.
-        (None, false) => None,
-        (Some(path), _) => Some(path.clone()),
-        (None, true) => {
-            Some(config::find_default_file().ok_or_else(|| fail(missing_config_error()))?)
-        }
+    daemon::check_environment(output)?;
+    let has_endpoints = !args.endpoints.is_empty();
+    let path = match &args.config {
+        Some(path) => path.clone(),
+        None if has_endpoints => config::find_file_for_endpoints().unwrap_or(NO_FILE.into()),
+        None => config::find_default_file().ok_or_else(|| fail(missing_config_error()))?,
     };
-    let loaded = path.as_deref().map(|path| load_config(path, output)).transpose()?;
+    let loaded = load_config(&path, has_endpoints, output)?;
     if args.check_config {
-        return Err(check_files(args, loaded.as_ref()).map_or_else(fail, |()| CLEAN));
+        if has_endpoints && args.config.is_none() && path != Path::new(NO_FILE) {
+            let file = path.display();
+            output.print(&format!("note: {file} applies too; -c {NO_FILE} reads no file\n"));
+        }
+        return Err(check_files(args, &loaded).map_or_else(fail, |()| CLEAN));
     }
     // SIGHUP reloads the configuration, but only from a regular file: a pipe can't be read twice.
-    let config_file = path.filter(|path| path.is_file()).zip(loaded.clone());
-    let node_names = args.node_names.clone();
-    let config_file = config_file.map(|(path, loaded)| ConfigFile { path, loaded, node_names });
+    let config_file = path.is_file().then(|| ConfigFile {
+        path,
+        has_endpoints,
+        loaded: loaded.clone(),
+        node_names: args.node_names.clone(),
+    });
     let log = LogHandle::start(
         output,
         LogOptions {
@@ -108,7 +116,7 @@ fn run_gate(
             is_terse: false,
         },
     );
-    let reason = match serve(args, (loaded.as_ref(), config_file), inherited, signals) {
+    let reason = match serve(args, (&loaded, config_file), inherited, signals) {
         Ok(Some(restart)) => return Ok(restart),
         Ok(None) => ExitReason::Clean,
         Err(reason) => reason,
@@ -126,9 +134,8 @@ fn missing_config_error() -> ExitReason {
 }
 
 /// Loads the configuration, and prints its errors and warnings.
-fn load_config(path: &Path, output: &LineQueue) -> Result<LoadedConfig, u8> {
-    let loaded = config::load(path, &Overrides::default(), env::vars_os());
-    let loaded = loaded.map_err(|errors| {
+fn load_config(path: &Path, has_endpoints: bool, output: &LineQueue) -> Result<LoadedConfig, u8> {
+    let loaded = read_config(path, has_endpoints).map_err(|errors| {
         output.print_with_level(Level::Error, &format!("{errors}\n"));
         CONFIGURATION
     })?;
@@ -142,15 +149,8 @@ fn load_config(path: &Path, output: &LineQueue) -> Result<LoadedConfig, u8> {
 
 /// Returns the options for connecting to the cluster. Endpoints on the command line override those
 /// in the file.
-fn client_options(
-    args: &GateArgs,
-    loaded: Option<&LoadedConfig>,
-    gate_config: &GateConfig,
-) -> Options {
-    let mut options = match loaded {
-        Some(loaded) => Options::from_loaded(loaded),
-        None => Options::new(Vec::new()),
-    };
+fn client_options(args: &GateArgs, loaded: &LoadedConfig, gate_config: &GateConfig) -> Options {
+    let mut options = Options::from_loaded(loaded);
     if !args.endpoints.is_empty() {
         options.endpoints.clone_from(&args.endpoints);
     }
@@ -158,25 +158,34 @@ fn client_options(
 }
 
 /// Returns the `[Gate]` section with the command-line overrides applied.
-fn effective_gate_config(args: &GateArgs, loaded: Option<&LoadedConfig>) -> GateConfig {
-    let mut gate_config = loaded.map(LoadedConfig::gate).cloned().unwrap_or_default();
+fn effective_gate_config(args: &GateArgs, loaded: &LoadedConfig) -> GateConfig {
+    let mut gate_config = loaded.gate().clone();
     args.apply_overrides(&mut gate_config);
     gate_config
 }
 
 /// Loads the credentials with which the gate connects to the nodes.
-fn load_auth(args: &GateArgs, loaded: Option<&LoadedConfig>) -> Result<ClientAuth, ExitReason> {
-    let tls = loaded.map(LoadedConfig::tls);
-    let names = config::CertificateNames::from_config_and_flag(tls, args.node_names.as_deref());
+fn load_auth(args: &GateArgs, loaded: &LoadedConfig) -> Result<ClientAuth, ExitReason> {
+    // A client may use this variable. Ignoring it would leave the gate with the admin's certificate.
+    if args.auth_files().token.is_none()
+        && env::var_os("RAFT_TOKEN").is_some_and(|it| !it.is_empty())
+    {
+        let message = "RAFT_TOKEN isn't a setting: put the token into a file and name that in \
+                       RAFT_TOKEN_FILE, or unset the variable";
+        return Err(ExitReason::InvalidConfig(message.to_owned()));
+    }
+    let has_tls_section = !loaded.config.nodes.is_empty() || loaded.is_set("Tls", "Mode");
+    let tls = has_tls_section.then(|| loaded.tls());
+    let names = CertificateNames::from_config_and_flag(tls, args.node_names.as_deref());
     let auth = args.auth_files().load_with(tls, names.map_err(ExitReason::InvalidConfig)?);
     let auth = auth.map_err(|error| ExitReason::InvalidConfig(error.to_string()))?;
-    let cluster_id = loaded.and_then(|loaded| loaded.config.cluster.cluster_id);
+    let cluster_id = loaded.config.cluster.cluster_id;
     // The history id is the hash of the cluster's first log entry.
     Ok(auth.cluster_id(cluster_id).history(daemon::supervisor_history_id()))
 }
 
 /// Checks that the files to which the configuration refers can be loaded.
-fn check_files(args: &GateArgs, loaded: Option<&LoadedConfig>) -> Result<(), ExitReason> {
+fn check_files(args: &GateArgs, loaded: &LoadedConfig) -> Result<(), ExitReason> {
     let gate_config = effective_gate_config(args, loaded);
     load_server_certificate(&gate_config)?;
     sentinel::build_settings(&gate_config, gate_config.redis, gate_config.sentinel)?;
@@ -186,15 +195,14 @@ fn check_files(args: &GateArgs, loaded: Option<&LoadedConfig>) -> Result<(), Exi
 /// Serves clients until a signal requests a shutdown or a restart.
 fn serve(
     args: &GateArgs,
-    (loaded, config_file): (Option<&LoadedConfig>, Option<ConfigFile>),
+    (loaded, config_file): (&LoadedConfig, Option<ConfigFile>),
     inherited: InheritedSockets,
     (signals, sighup, mut restart): (Signals, SighupReceiver, RestartHandle),
 ) -> Result<Option<RestartHandle>, ExitReason> {
     let mut gate_config = effective_gate_config(args, loaded);
     daemon::raise_fd_limit();
     let certificate = load_server_certificate(&gate_config)?;
-    let is_etcd_requested =
-        args.etcd.is_some() || loaded.is_some_and(|loaded| loaded.is_set("Gate", "Etcd"));
+    let is_etcd_requested = args.etcd.is_some() || loaded.is_set("Gate", "Etcd");
     let sockets = Listeners::open(&gate_config, is_etcd_requested, inherited)?;
     let duplicate_result = restart.duplicate_sockets(&sockets.fds());
     duplicate_result
@@ -278,15 +286,16 @@ fn redis_listeners(
 
 fn gate_settings(
     gate_config: &GateConfig,
-    loaded: Option<&LoadedConfig>,
+    loaded: &LoadedConfig,
     auth: &ClientAuth,
     redis_address: Option<SocketAddr>,
     sentinel_listen_address: Option<SocketAddr>,
     etcd: Option<&EtcdServer>,
 ) -> Result<GateSettings, ExitReason> {
+    let describes_nodes = !loaded.config.nodes.is_empty();
     Ok(GateSettings {
         timeout: gate_config.timeout,
-        max_value_bytes: loaded.map(|loaded| loaded.config.client.max_value_size),
+        max_value_bytes: describes_nodes.then_some(loaded.config.client.max_value_size),
         max_client_memory: MAX_CLIENT_MEMORY_BYTES,
         allows_flush: gate_config.allow_flush,
         requires_login: gate_config.require_login,
@@ -305,6 +314,10 @@ fn bound_address(listener: Option<&TcpListener>) -> Option<SocketAddr> {
 fn load_server_certificate(
     gate_config: &GateConfig,
 ) -> Result<Option<ServerCertificate>, ExitReason> {
+    if gate_config.client_ca.is_none() && gate_config.client_names != CertificateNames::default() {
+        let message = "there are ClientNames in [Gate], but no ClientCa that issues them";
+        return Err(ExitReason::InvalidConfig(message.to_owned()));
+    }
     let Some((certificate, key)) = gate_config.certificate_files() else {
         let message = match (&gate_config.key, &gate_config.client_ca) {
             (None, None) => return Ok(None),

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use raft_ops::config::{Address, GateConfig};
+use raft_ops::secrets::check_file_mode;
 use raft_state::kv::TokenHash;
 use raft_wire::{GateAnnouncement, GateEndpoint, GateInfo};
 use sha2::{Digest, Sha256};
@@ -99,10 +100,14 @@ fn read_password_hash(path: &Path) -> Result<TokenHash, ExitReason> {
     let config_error = |reason| {
         ExitReason::InvalidConfig(format!("SentinelPasswordFile {} {reason}", path.display()))
     };
+    // The password may have been given in place of the path, so this error doesn't quote that.
+    let read_error =
+        |error| ExitReason::InvalidConfig(format!("SentinelPasswordFile can't be read: {error}"));
+    let file = File::open(path).map_err(read_error)?;
+    check_file_mode(path, &file.metadata().map_err(read_error)?, "password")
+        .map_err(|problem| config_error(format!("can't be used: {problem}")))?;
     let mut contents = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(MAX_PASSWORD_FILE_BYTES as u64 + 1).read_to_end(&mut contents))
-        .map_err(|error| config_error(format!("can't be read: {error}")))?;
+    file.take(MAX_PASSWORD_FILE_BYTES as u64 + 1).read_to_end(&mut contents).map_err(read_error)?;
     let password = contents.trim_ascii();
     if password.is_empty() || contents.len() > MAX_PASSWORD_FILE_BYTES {
         return Err(config_error(format!("must have 1 to {MAX_PASSWORD_FILE_BYTES} bytes")));

@@ -251,7 +251,7 @@ fn sentinel_password_is_valid_only_on_sentinel_port() {
     let start = |setup, flags: &[&str]| {
         GateProcess::start_with_args(setup, &config, &[&SENTINEL_FLAGS, flags].concat())
     };
-    let mut sentinel = SentinelGate::from_gate(start("echo sesame >word", &[]));
+    let mut sentinel = SentinelGate::from_gate(start("umask 077; echo sesame >word", &[]));
     for login in ["AUTH sesame", "AUTH default sesame", "HELLO 3 AUTH default sesame"] {
         sentinel.assert_reply_contains(
             &format!("{login}\nPING\nRESET\nPING"),
@@ -268,7 +268,7 @@ fn sentinel_password_is_valid_only_on_sentinel_port() {
 
     // Exit code 78 is a configuration error.
     start("true", &["--check-config"]).expect_exit(78, &["can't be read"]);
-    start("echo >word", &["--check-config"]).expect_exit(78, &["must have 1 to"]);
+    start("umask 077; echo >word", &["--check-config"]).expect_exit(78, &["must have 1 to"]);
     start("true", &["--check-config", "--redis", "off"]).expect_exit(78, &["which is off"]);
     let public_flags = ["--check-config", "--sentinel", "0.0.0.0:26379"];
     GateProcess::start_with_args("true", &config, &public_flags)

@@ -8,14 +8,12 @@ use std::path::Path;
 use raft_ctl_core::error::CliError;
 use raft_model::events::LogEvent;
 use raft_ops::daemon::exit::BUG;
+use raft_ops::secrets::REDACTED;
 use raft_wire::cause_text::{is_segment_error, panic_location};
 use serde_json::Value;
 
 use super::secrets;
 use crate::commands::events::{Event, field};
-
-/// The placeholder for a redacted string.
-pub(super) const REDACTED: &str = "(withheld)";
 
 /// The node exit codes whose reason is safe to print (docs/guide/how-to/troubleshooting.md lists the codes).
 /// Other reasons may quote the data on which a state machine failed.

@@ -2,22 +2,10 @@
 //!
 //! A secret that was passed instead of a path appears wherever that path is quoted: in settings,
 //! errors, events and health reasons. It may come from another host, so there is no known value to
-//! search for.
+//! search for. A report is for strangers, so this redacts more than [`raft_ops::secrets`] does.
 
+use raft_ops::secrets::{KEY_PREFIXES, REDACTED, TOKEN_HEX_DIGITS, find_base64};
 use serde_json::{Deserializer, Value};
-
-use super::redact::REDACTED;
-
-/// The prefixes of PEM sections and of `age` private keys.
-const SECRET_PREFIXES: [&str; 2] = ["-----BEGIN", "AGE-SECRET-KEY-"];
-
-/// The length of 256 bits in hexadecimal, as in a token, and in Base64.
-const MIN_HEX_DIGITS: usize = 64;
-const MIN_BASE64_DIGITS: usize = 43;
-
-/// A word counts as Base64 if at least one in this many characters is uppercase, and likewise
-/// lowercase. Paths and names use the same alphabet, but rarely have such a mix.
-const MIXED_CASE_RATIO: usize = 6;
 
 /// Separates a path from the rest of a message.
 const MESSAGE_SEPARATOR: &str = ": ";
@@ -46,18 +34,11 @@ pub(super) fn redact_json(mut json: &str) -> String {
 
 /// Returns the offset of the first secret in `text`.
 fn find_secret(text: &str) -> Option<usize> {
-    let is_base64 = |ch: char| ch.is_ascii_alphanumeric() || "+/-_".contains(ch);
-    let base64 = text.split(|ch| !is_base64(ch)).find(|word| looks_random(word));
+    let base64 = find_base64(text).map(|range| &text[range]);
     let mut hex_runs = text.split(|ch: char| !ch.is_ascii_hexdigit());
-    let hex = hex_runs.find(|run| run.len() >= MIN_HEX_DIGITS);
-    let needles = SECRET_PREFIXES.into_iter().chain(base64).chain(hex);
+    let hex = hex_runs.find(|run| run.len() >= TOKEN_HEX_DIGITS);
+    let needles = KEY_PREFIXES.into_iter().chain(base64).chain(hex);
     needles.filter_map(|needle| text.find(needle)).min()
-}
-
-fn looks_random(word: &str) -> bool {
-    let upper_count = word.bytes().filter(u8::is_ascii_uppercase).count();
-    let lower_count = word.bytes().filter(u8::is_ascii_lowercase).count();
-    word.len() >= MIN_BASE64_DIGITS && upper_count.min(lower_count) * MIXED_CASE_RATIO >= word.len()
 }
 
 #[cfg(test)]

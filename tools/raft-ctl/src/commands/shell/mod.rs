@@ -11,6 +11,7 @@ mod splitter;
 use std::env;
 use std::ffi::OsString;
 use std::io::{self, IsTerminal};
+use std::iter;
 use std::os::unix::process::CommandExt;
 use std::process::{self, Stdio};
 use std::sync::Arc;
@@ -49,7 +50,7 @@ pub(super) fn run(args: &ShellArgs, global: &GlobalArgs) -> Result<Exit, CliErro
         return Err(CliError::usage("--seq applies to a single request, not to a whole shell")
             .hint("give --client-id and --seq with the commands in the shell"));
     }
-    reexec_with_options_in_env(args)?;
+    reexec_with_options_in_env(args, global)?;
     let interrupted = Arc::new(AtomicBool::new(false));
     // Ctrl-C returns to the prompt. Child processes receive the signal themselves.
     if !signals::ignored_signals().contains(&SIGINT) {
@@ -65,7 +66,7 @@ pub(super) fn run(args: &ShellArgs, global: &GlobalArgs) -> Result<Exit, CliErro
 
 /// The shell's options apply to all of its commands, like environment variables. If any options are
 /// given, this re-executes the program with the equivalent variables.
-fn reexec_with_options_in_env(args: &ShellArgs) -> Result<(), CliError> {
+fn reexec_with_options_in_env(args: &ShellArgs, global: &GlobalArgs) -> Result<(), CliError> {
     let env_vars = crate::arguments::to_env_vars(&env::args_os().collect::<Vec<_>>());
     if env_vars.is_empty() {
         return Ok(());
@@ -79,6 +80,7 @@ fn reexec_with_options_in_env(args: &ShellArgs) -> Result<(), CliError> {
             None => command.env_remove(name),
         };
     }
+    command.envs(crate::cluster_selection::no_file_variable(global));
     Err(spawn_error(command.exec()))
 }
 
@@ -93,9 +95,7 @@ fn reexec_command() -> process::Command {
 impl Shell {
     /// Runs a command line, given without the program name, and returns its exit code.
     fn run_command(&mut self, args: Vec<OsString>) -> Exit {
-        let mut argv: Vec<OsString> = vec!["raft-ctl".into()];
-        // Skip a leading `raft-ctl`, so that examples can be pasted verbatim.
-        argv.extend(args.into_iter().skip_while(|arg| arg == "raft-ctl"));
+        let argv = to_argv(args);
         let parsed = match crate::arguments::parse(argv.clone()) {
             Ok(parsed) => parsed,
             Err(error) => {
@@ -165,6 +165,12 @@ impl Shell {
         }
         Ok(child::exit_from_status(status))
     }
+}
+
+/// Prepends the program's name, unless it is there, so that examples can be pasted verbatim.
+fn to_argv(args: Vec<OsString>) -> Vec<OsString> {
+    let args = args.into_iter().skip_while(|arg| arg == "raft-ctl");
+    iter::once("raft-ctl".into()).chain(args).collect()
 }
 
 /// Whether a POSIX shell would take the word for a pipe or a redirection.

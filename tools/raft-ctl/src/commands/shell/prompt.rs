@@ -1,6 +1,7 @@
 //! The interactive prompt of `raft-ctl shell`: a line editor with history and completion.
 
 use std::env;
+use std::ffi::OsString;
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::process::CommandExt;
@@ -11,6 +12,7 @@ use raft_ctl_args::GlobalArgs;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
 use raft_ctl_core::output;
+use raft_ops::secrets;
 use rustyline::config::Builder;
 use rustyline::error::ReadlineError;
 use rustyline::history::{FileHistory, History, MemHistory};
@@ -18,14 +20,14 @@ use rustyline::{CompletionType, Editor};
 
 use super::completion::PromptHelper;
 use super::script::CommandReader;
-use super::{Shell, is_exit_command, reexec_command, spawn_error};
+use super::{Shell, is_exit_command, reexec_command, spawn_error, to_argv};
 
 const PROMPT: &str = "raft> ";
 
 const MAX_HISTORY_LINES: usize = 1000;
 
-/// The commands whose arguments may be secrets. They are never written to the history file.
-const SENSITIVE_COMMANDS: &[&str] = &["put", "set", "cas", "txn"];
+/// The words that values or another program's arguments follow, which may be secrets.
+const SENSITIVE_WORDS: &[&str] = &["put", "set", "cas", "txn", "--"];
 
 /// Reads and runs commands until `exit` or Ctrl-D.
 pub(super) fn run(shell: &mut Shell, global: &GlobalArgs) -> Result<Exit, CliError> {
@@ -56,14 +58,13 @@ pub(super) fn run(shell: &mut Shell, global: &GlobalArgs) -> Result<Exit, CliErr
         // Pasted text can have several commands.
         let mut reader = CommandReader::new(text.as_bytes());
         // As in other shells, a leading space keeps a line out of the history.
-        let mut is_sensitive = text.starts_with(char::is_whitespace);
+        let mut is_sensitive =
+            text.starts_with(char::is_whitespace) || secrets::redact(&text) != text;
         let mut commands = Vec::new();
         loop {
             match reader.next_command(Path::new("the command")) {
                 Ok(Some((_, args))) => {
-                    is_sensitive |= args.iter().any(|arg| {
-                        SENSITIVE_COMMANDS.iter().any(|command| arg.eq_ignore_ascii_case(command))
-                    });
+                    is_sensitive |= may_contain_secret(&args);
                     commands.push(args);
                 }
                 Ok(None) => break,
@@ -92,6 +93,21 @@ pub(super) fn run(shell: &mut Shell, global: &GlobalArgs) -> Result<Exit, CliErr
             }
         }
     }
+}
+
+/// Whether a command must stay out of the history file.
+fn may_contain_secret(args: &[OsString]) -> bool {
+    let is_sensitive = |arg: &OsString| {
+        let text = arg.to_string_lossy();
+        let has_login = text.split_once("://").is_some_and(|(_, rest)| rest.contains('@'));
+        has_login
+            || secrets::redact(&text) != text
+            || SENSITIVE_WORDS.iter().any(|word| arg.eq_ignore_ascii_case(word))
+    };
+    // What isn't a command may be a pasted password, or `AUTH` for a gate.
+    let is_invalid =
+        || crate::arguments::parse(to_argv(args.to_vec())).is_err_and(|it| it.use_stderr());
+    args.iter().any(is_sensitive) || (!is_exit_command(args) && is_invalid())
 }
 
 /// The command history that is saved for later shells.
