@@ -93,6 +93,7 @@ def write_everything():
     # From version 0.5 on, this session has an owner.
     ctl("role", "set", "root", "--admin", may_fail=True)
     ctl("user", "add", "root", "--role", "root", may_fail=True)
+    (WORK / "token").touch(mode=0o600)
     (WORK / "token").write_text(ctl("user", "token", "root", may_fail=True))
     for command in ("user enable root", "session open of-root --ttl 1h", "user disable"):
         ctl("--token-file", "token", *command.split(), may_fail=True)

@@ -114,8 +114,7 @@ fn issue_token(cluster: &Cluster, user: &str) -> String {
     let output = ctl(cluster, &format!("user token {user} --json"));
     let [token, id] =
         ["token", "id"].map(|name| json_string_field(&output, name).expect("missing JSON key"));
-    fs::write(cluster.directory().join("token"), format!("{token}\n"))
-        .expect("failed to write the token");
+    write_private_file(&cluster.directory().join("token"), &format!("{token}\n"));
     id.to_owned()
 }
 

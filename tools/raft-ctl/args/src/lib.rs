@@ -372,8 +372,9 @@ pub enum Command {
     /// the first command that fails, and exits with its exit code.
     ///
     /// The last 1,000 lines are saved in raft-ctl/history under XDG_STATE_HOME or ~/.local/state.
-    /// Lines with put, cas or txn are not saved, since they may contain secrets, and neither are
-    /// lines that start with a space. Commands from a pipe can't read values from standard input.
+    /// Lines that may contain secrets are not saved: those with put, cas, txn, --, a token or a
+    /// URL with a login, those that aren't valid commands, and those that start with a space.
+    /// Commands from a pipe can't read values from standard input.
     Shell(ShellArgs),
     /// Print a shell completion script
     ///
@@ -439,6 +440,7 @@ mod tests {
             let expected = format!("RAFT_{}", long.to_uppercase().replace('-', "_"));
             let variable = argument.get_env().and_then(|variable| variable.to_str());
             assert_eq!(variable, Some(expected.as_str()));
+            assert!(raft_ops::config::OPTION_VARIABLES.contains(&expected.as_str()), "{expected}");
         }
     }
 }

@@ -347,7 +347,7 @@ fn earlier_revocations_are_never_lost() {
 fn ca_and_crl_paths_follow_config() {
     let host = TestHost::new();
     let (ca, revoked) = (host.path("all.pem"), host.path("tls/list.pem"));
-    host.write_config(&format!("Ca = {ca}\nRevoked = {revoked}"), [1, 2, 3]);
+    host.write_config(&format!("Mode = off\nCa = {ca}\nRevoked = {revoked}"), [1, 2, 3]);
     let stdout = host.run_tls(&["init"]);
     assert!(stdout.contains(&format!("{ca}  CA")), "{stdout}");
     host.run_tls(&["revoke", "node-2"]);
@@ -394,7 +394,10 @@ fn show_includes_certificates_named_in_config() {
         let [certificate, key] = ["host.crt", "secret"].map(|file| host.path(file));
         fs::copy(host.path(&format!("tls/{name}.pem")), &certificate).unwrap();
         fs::copy(host.path(&format!("tls/{name}.key")), &key).unwrap();
-        host.write_config(&format!("Certificate = {certificate}\nKey = {key}"), [1, 2, 3]);
+        host.write_config(
+            &format!("Mode = off\nCertificate = {certificate}\nKey = {key}"),
+            [1, 2, 3],
+        );
         assert!(host.run(&["tls", "show"]).stdout.contains("host.crt"));
         assert_eq!(host.problems().1.len(), problem_count, "{:?}", host.problems());
     }

@@ -75,7 +75,8 @@ impl CallContext {
         if self.api.requires_login && self.user == UserIdentity::Gate {
             return Err(USER_EMPTY);
         }
-        match self.api.upstreams.find(&self.user)? {
+        let needs_check = self.user.needs_token_check(&self.api.cluster);
+        match self.api.upstreams.find(&self.user)?.filter(|_| !needs_check) {
             Some(upstream) if !upstream.is_provisional.load(Ordering::Relaxed) => Ok(upstream),
             // Boxed, so that the common path doesn't carry this large future.
             _ => Box::pin(self.create_upstream(consistency)).await,
