@@ -28,16 +28,17 @@ use super::fields::read_bounded_u8;
 /// - Level 13 adds separate limits for sessions with keys, other open sessions, and closed ones.
 ///   It also lets nodes reuse their log segments, and names the admin who changed users or roles,
 ///   or closed a session.
-pub const FEATURE_LEVEL: u32 = 13;
+/// - Level 14 adds revoked certificates.
+pub const FEATURE_LEVEL: u32 = 14;
 
 /// The first version of this program that supports [`FEATURE_LEVEL`]. A node that doesn't support the
 /// level names this version when it stops.
-pub const FEATURE_LEVEL_SINCE: &str = "0.13.0";
+pub const FEATURE_LEVEL_SINCE: &str = "0.14.0";
 
 /// Returns the first version that runs a cluster at `level`, which is at most [`FEATURE_LEVEL`].
 pub const fn min_version_for_level(level: u32) -> &'static str {
     const VERSION_BY_LEVEL: [&str; (FEATURE_LEVEL - MIN_FEATURE_LEVEL + 1) as usize] =
-        [FEATURE_LEVEL_SINCE];
+        ["0.13.0", FEATURE_LEVEL_SINCE];
     VERSION_BY_LEVEL[level.saturating_sub(MIN_FEATURE_LEVEL) as usize]
 }
 

@@ -286,12 +286,18 @@ fn auto_joined_node_exports_metric_and_is_ready_only_as_voter() {
 }
 
 #[test]
-fn quarantined_directories_have_a_metric() {
-    let monitored = MonitoredCluster::start_with(&ClusterSpec::SINGLE_NODE);
+fn max_feature_level_and_quarantined_directories_have_metrics() {
+    let monitored = MonitoredCluster::start_with(&ClusterSpec {
+        extra_settings: "MaxFeatureLevel = 13",
+        ..ClusterSpec::SINGLE_NODE
+    });
     monitored.wait_until_ready(1);
     let read_metric = |sample| sample_value(&monitored.get_ok(1, "/metrics"), sample);
     let quarantine_metric = r#"raft_set_aside_folders{kind="entries",node="1"}"#;
-    assert_eq!(read_metric(quarantine_metric), 0.0);
+    assert_eq!(
+        [read_metric(r#"raft_max_feature_level{node="1"}"#), read_metric(quarantine_metric)],
+        [13.0, 0.0]
+    );
     let directory = monitored.cluster.data_directory(1).join("set-aside/entries-from-5-boot-1");
     std::fs::create_dir_all(directory).unwrap();
     wait_for("the directory to be counted", || {

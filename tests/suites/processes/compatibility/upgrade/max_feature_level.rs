@@ -2,12 +2,50 @@
 //! possible.
 
 use raft_model::feature_level::{MIN_FEATURE_LEVEL, UPGRADE_ADVICE};
+use raft_state::kv::FEATURE_LEVEL;
 use raft_test_cluster::harness::{
-    Cluster, ClusterSpec, PreviousRelease, binary_path, isolated_command, make_leader,
+    Cluster, ClusterSpec, PreviousRelease, assert_contains, binary_path, isolated_command,
+    make_leader,
 };
 use rustix::process::Signal;
 
 use crate::load::Load;
+use crate::membership::bootstrap::wait_for_feature_level;
+
+#[test]
+fn one_follower_caps_feature_level_until_its_config_is_reloaded() {
+    let pin = format!("MaxFeatureLevel = {MIN_FEATURE_LEVEL}");
+    let mut cluster = Cluster::new(&ClusterSpec::STABLE_LEADER);
+    cluster.replace_in_config("[Cluster]\n", &format!("[Cluster]\n{pin}\n"));
+    cluster.start_all();
+    wait_for_feature_level(&cluster, MIN_FEATURE_LEVEL);
+    cluster.replace_in_config(&pin, "");
+    for id in [1, 2] {
+        cluster.node(id).shut_down();
+        cluster.start_node(id);
+        cluster.wait_for_convergence();
+    }
+    make_leader(&cluster, 1);
+    for command in ["status", "health"] {
+        assert_contains(&cluster.try_ctl(command).stdout, &[&pin, "at node 3 once"]);
+        assert_contains(
+            &cluster.try_ctl(&format!("{command} --json")).stdout,
+            &[&format!(r#""max_feature_level":{MIN_FEATURE_LEVEL}"#)],
+        );
+    }
+    assert_eq!(cluster.wait_for_leader_status().feature_level, MIN_FEATURE_LEVEL);
+
+    cluster.node(3).signal(Signal::HUP);
+    wait_for_feature_level(&cluster, FEATURE_LEVEL);
+
+    // A cap that is set after the level has risen has no effect.
+    cluster.node(3).shut_down();
+    let setting = format!("Cluster.MaxFeatureLevel={MIN_FEATURE_LEVEL}");
+    cluster.start_node_with(3, &["--set", &setting]);
+    make_leader(&cluster, 3);
+    assert!(!cluster.ctl("status").contains("MaxFeatureLevel"));
+    wait_for_feature_level(&cluster, FEATURE_LEVEL);
+}
 
 #[test]
 fn level_below_the_lowest_is_an_error_before_the_directory_is_opened() {
