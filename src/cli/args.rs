@@ -112,8 +112,9 @@ pub(crate) struct CliArgs {
     #[arg(long)]
     pub(crate) no_repair: bool,
 
-    /// Let all clients of this node do everything, whatever the cluster's permissions are. For an
-    /// admin who is locked out: see docs/guide/how-to/permissions.md
+    /// Let all clients of this node do everything, whatever the cluster's permissions are, and accept
+    /// the certificates that its log has revoked. For an admin who is locked out: see
+    /// docs/guide/how-to/permissions.md
     #[arg(long)]
     pub(crate) ignore_permissions: bool,
 

@@ -248,6 +248,8 @@ hello_rejections! {
         "The node takes no part in its cluster, because its directory lacks or contradicts what is committed."
     FORKED 24 "forked" false
         "The two logs have diverged in a way that only a copied directory can cause."
+    USER_REVOKED 25 "user_revoked" false
+        "The sender acts on behalf of a user whose certificate was revoked."
 }
 
 #[cfg(test)]

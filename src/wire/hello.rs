@@ -9,8 +9,8 @@ use std::fmt;
 
 use bytes::{BufMut, BytesMut};
 use raft_model::{
-    Boot, ByteReader, ClusterId, DecodeError, Epoch, Incarnation, Index, LogId, Member, NodeId,
-    SnapshotId, StartNumber, Term,
+    Boot, ByteReader, CertificateId, ClusterId, DecodeError, Epoch, Incarnation, Index, LogId,
+    Member, NodeId, SnapshotId, StartNumber, Term,
 };
 
 use self::tagged_fields::{put_tagged_fields, read_tagged_fields};
@@ -64,6 +64,8 @@ pub struct HelloTags {
     pub snapshot_window: Option<u64>,
     /// The `statfs` type of the sender's file system, if it is unsupported.
     pub unsupported_file_system: Option<u32>,
+    /// The certificate of the user on whose behalf the sender acts.
+    pub user_certificate: Option<CertificateId>,
 }
 
 // Wire tags of the `ConnectionKind` variants.

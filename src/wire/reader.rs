@@ -3,6 +3,7 @@
 use std::io::{self, Read};
 
 use bytes::{Buf, BytesMut};
+use raft_model::CertificateId;
 
 use super::frame::FrameHeader;
 use super::handshake::HandshakeKind;
@@ -209,6 +210,13 @@ impl FrameReader {
     #[must_use]
     pub const fn snapshot_window(&self) -> Option<u64> {
         self.tags.snapshot_window
+    }
+
+    /// The certificate of the user on whose behalf the remote side acts.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn user_certificate(&self) -> Option<CertificateId> {
+        self.tags.user_certificate
     }
 
     /// The `statfs` type of the remote node's file system, if it is unsupported.

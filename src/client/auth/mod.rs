@@ -12,7 +12,7 @@ use std::sync::{Mutex, PoisonError};
 
 #[cfg(feature = "tls")]
 use raft_model::NodeId;
-use raft_model::{ClusterId, StartNumber};
+use raft_model::{CertificateId, ClusterId, StartNumber};
 #[cfg(feature = "tls")]
 use raft_ops::config::CertificateNames;
 use raft_wire::{Authentication, ClientClaim};
@@ -55,6 +55,8 @@ pub struct ClientAuth {
     names: Arc<Mutex<CertificateNames>>,
     token: Option<TokenSource>,
     on_behalf_of: Option<Arc<str>>,
+    /// The certificate with which the user `on_behalf_of` has authenticated to this client.
+    pub(super) user_certificate: Option<CertificateId>,
     /// The cluster that the clients are *bound* to: they reject the nodes of any other cluster. If
     /// `None`, each client binds separately, so one `ClientAuth` can serve several clusters.
     pub(super) binding: Option<ClusterBinding>,
@@ -219,6 +221,13 @@ impl ClientAuth {
         Ok(ClientAuth { on_behalf_of: Some(user.into()), ..self })
     }
 
+    /// Names the certificate of the impersonated user. The nodes reject the client once it is revoked.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn user_certificate(self, certificate: CertificateId) -> ClientAuth {
+        ClientAuth { user_certificate: Some(certificate), ..self }
+    }
+
     /// Like [`ClientAuth::token`], with a token that is reloaded when its file changes.
     #[cfg(feature = "tls")]
     pub(super) fn with_token_file(self, token: Reloadable<Arc<[u8]>>) -> ClientAuth {
@@ -230,6 +239,7 @@ impl ClientAuth {
     pub(super) fn without_claim(mut self) -> ClientAuth {
         self.token = None;
         self.on_behalf_of = None;
+        self.user_certificate = None;
         self
     }
 
@@ -390,7 +400,10 @@ impl PartialEq for ClientAuth {
         };
         #[cfg(not(feature = "tls"))]
         let same_credentials = true;
-        same_credentials && self.token == other.token && self.on_behalf_of == other.on_behalf_of
+        same_credentials
+            && self.token == other.token
+            && self.on_behalf_of == other.on_behalf_of
+            && self.user_certificate == other.user_certificate
     }
 }
 

@@ -197,7 +197,8 @@ impl Channel {
         authentication: Authentication,
     ) -> Channel {
         let mut output = BytesMut::new();
-        let mut tags = HelloTags::default();
+        let user_certificate = handshake.auth.user_certificate;
+        let mut tags = HelloTags { user_certificate, ..HelloTags::default() };
         // Nodes compare only the hash of the cluster's first log entry, so the other fields are
         // placeholders.
         let to_history_id = |hash| HistoryId { hash, created_at: LogTime(0), restored: None };

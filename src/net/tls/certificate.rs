@@ -4,7 +4,7 @@ use std::fmt;
 use std::slice;
 use std::time::{Duration, SystemTime};
 
-use raft_model::NodeId;
+use raft_model::{CertificateId, NodeId};
 use raft_ops::config::CertificateNames;
 use rustls::pki_types::CertificateDer;
 use webpki::{EndEntityCert, KeyUsage};
@@ -32,6 +32,7 @@ pub struct Certificate {
     /// user.
     unmatched_names: String,
     validity: Validity,
+    id: CertificateId,
 }
 
 impl Certificate {
@@ -63,7 +64,8 @@ impl Certificate {
         let has_subject = !names.is_empty() || !mapped_subjects.is_empty();
         let unmatched_names =
             if has_subject { String::new() } else { subject::format_names(&all_names) };
-        Ok(Certificate { names, mapped_subjects, unmatched_names, validity })
+        let id = CertificateId::new(parsed.issuer(), parsed.serial());
+        Ok(Certificate { names, mapped_subjects, unmatched_names, validity, id })
     }
 
     /// Parses a certificate without verifying it.
@@ -71,6 +73,13 @@ impl Certificate {
     #[must_use]
     pub fn from_der(der: &[u8], rules: &CertificateNames) -> Option<Certificate> {
         Certificate::parse(&[der.into()], &[], rules).ok()
+    }
+
+    /// What identifies the certificate in a revocation.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn id(&self) -> CertificateId {
+        self.id
     }
 
     /// The certificate's names in the format of `raft-ctl tls`. There is usually one, and none if

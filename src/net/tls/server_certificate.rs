@@ -5,11 +5,13 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use raft_model::CertificateId;
 use raft_ops::config::CertificateNames;
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{ALL_VERSIONS, ServerConfig, ServerConnection};
 
+use super::certificate::Certificate;
 use super::credentials::{LocalIdentity, build_root_store, crypto_provider};
 use super::files::{self, LoadError};
 use super::reloadable::Reloadable;
@@ -119,6 +121,14 @@ impl ServerCertificate {
             format!("a client's certificate has {names}, which ClientNames in [Gate] doesn't list")
         })?;
         Ok(Some(user))
+    }
+
+    /// What identifies the verified client certificate in a revocation.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn client_certificate_id(&self, connection: &ServerConnection) -> Option<CertificateId> {
+        let leaf = connection.peer_certificates()?.first()?;
+        Some(Certificate::from_der(leaf, &self.client_names)?.id())
     }
 
     /// The validity of the certificate and of the CAs in its file.

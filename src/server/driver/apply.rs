@@ -8,7 +8,7 @@
 use std::{mem, slice};
 
 use raft_model::events::LogEvent;
-use raft_model::{Batch, EntryKind, EntryRef, LogId, SnapshotId};
+use raft_model::{Batch, CertificateId, EntryKind, EntryRef, LogId, SnapshotId};
 use raft_state::machine::apply::ApplyResult;
 use raft_state::machine::checkpoint::CheckpointReport;
 use raft_wire::ReplyBody;
@@ -183,13 +183,35 @@ impl Driver {
         snapshots.start_snapshot(consensus, replica, id, hash, lacks_memory);
     }
 
-    /// After users or roles have changed, closes the watches and scans that are no longer
-    /// permitted.
+    /// After users, roles or revocations have changed, closes the watches and scans that are no
+    /// longer permitted.
     fn recheck_stream_permissions(&mut self) {
+        self.drop_revoked_clients();
         if self.access.refresh_permissions(&mut self.clients, &self.replica) {
             let (streams, mut context) = self.streams_and_context();
             streams.recheck_permissions(&mut context);
         }
+    }
+}
+
+/// Enforcing revocations.
+impl Driver {
+    fn drop_revoked_clients(&mut self) {
+        for client in self.certificates.refresh(&self.replica, &self.access) {
+            // The client may have requested the revocation, and should learn the outcome.
+            self.clients.flush(self.consensus.outbox());
+            self.on_client_disconnected(client);
+        }
+    }
+
+    /// Whether this node rejects the certificate.
+    pub(crate) fn is_revoked(&self, certificate: CertificateId) -> bool {
+        self.certificates.is_revoked(&self.access, certificate)
+    }
+
+    /// Whether there are new revocations since the last call.
+    pub(crate) fn take_revocation_change(&mut self) -> bool {
+        self.certificates.take_change()
     }
 }
 

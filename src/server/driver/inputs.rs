@@ -5,12 +5,13 @@
 use std::time::Duration;
 
 use raft_consensus::Input;
-use raft_model::{AuditRecord, Boot, Member, Message, NodeId, Time};
+use raft_model::{AuditRecord, Boot, CertificateId, Member, Message, NodeId, Time};
 use raft_state::machine::checkpoint::CheckpointReport;
 use raft_storage::{FileReport, LogReport, StorageError};
 use raft_wire::Request;
 
 use super::Driver;
+use super::certificates::ClientCertificates;
 use super::clients::{ClientIdentity, ClientOrigin, RequestError};
 use super::consensus::{ClientId, JobReport};
 
@@ -56,6 +57,10 @@ pub enum DriverInput {
     ClientFeatureLevel { client: ClientId, level: u32 },
     /// A client that connected from `address` has authenticated.
     ClientAuthenticated { client: ClientId, identity: ClientIdentity, address: String },
+    /// The certificates of a client that has just authenticated.
+    ClientCertificates { client: ClientId, certificates: ClientCertificates },
+    /// This node's certificate, or a peer's from its latest handshake.
+    NodeCertificate { node: NodeId, certificate: Option<CertificateId> },
     /// An inbound connection was rejected because of its certificate or token.
     LoginFailed(AuditRecord),
     /// Whether the client connection limit has been reached.
@@ -139,6 +144,12 @@ impl Driver {
             DriverInput::ClientAuthenticated { client, identity, address } => {
                 clients.set_origin(client, ClientOrigin { identity, address });
             }
+            DriverInput::ClientCertificates { client, certificates } => {
+                self.on_client_certificates(client, certificates)
+            }
+            DriverInput::NodeCertificate { node, certificate } => {
+                self.certificates.set_node(node, certificate)
+            }
             DriverInput::LoginFailed(record) => access.record_rejection(consensus.outbox(), record),
             DriverInput::ClientsFull(is_full) => clients.set_full(is_full),
             DriverInput::DescriptorLimit(max_clients) => clients.set_descriptor_limit(max_clients),
@@ -184,7 +195,14 @@ impl Driver {
         self.consensus.handle(Input::Disconnected(peer));
     }
 
-    fn on_client_disconnected(&mut self, client: ClientId) {
+    fn on_client_certificates(&mut self, client: ClientId, certificates: ClientCertificates) {
+        if !self.certificates.add_client(&self.access, client, certificates) {
+            self.on_client_disconnected(client);
+        }
+    }
+
+    pub(super) fn on_client_disconnected(&mut self, client: ClientId) {
+        self.certificates.remove_client(client);
         self.clients.remove(client);
         self.flow.on_client_disconnected(self.consensus.now(), client);
         self.execution.drop_streaming_responses(self.consensus.outbox(), client);

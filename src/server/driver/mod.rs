@@ -18,6 +18,7 @@
 
 mod access;
 mod capacity;
+mod certificates;
 mod clients;
 mod consensus;
 mod execution;
@@ -47,6 +48,8 @@ use raft_wire::RetainedSnapshot;
 use self::access::AccessControl;
 pub use self::access::authorize;
 use self::capacity::CapacityTracker;
+use self::certificates::CertificateTracker;
+pub use self::certificates::ClientCertificates;
 pub use self::clients::ClientIdentity;
 pub use self::clients::{AuthorizeError, ClientRead, Clients, Denial, RequestError, Requester};
 use self::consensus::RaftHandle;
@@ -84,6 +87,7 @@ pub struct Driver {
     log: Log,
     replica: Replica,
     access: AccessControl,
+    certificates: CertificateTracker,
     members: MembershipManager,
     snapshots: SnapshotManager,
     flow: FlowControl,
@@ -142,6 +146,7 @@ impl Driver {
             flow: FlowControl::new(&replica),
             execution: JobScheduler::default(),
             capacity: CapacityTracker::new(&consensus),
+            certificates: CertificateTracker::new(&replica),
             budget: IterationBudget::default(),
             spare_run: AppliedRun::default(),
             consensus,

@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use raft_consensus::Input;
 use raft_model::{Configuration, Index};
-use raft_wire::{AdminRequest, Consistency, ReplyBody, Request, RequestBody, start_read_reply};
+use raft_wire::{
+    AdminRequest, Consistency, IntendedAction, ReplyBody, Request, RequestBody, start_read_reply,
+};
 
 use super::Driver;
 use super::access::audit_download_chunk;
@@ -149,7 +151,7 @@ impl Driver {
         request_id: u64,
         query: Bytes,
     ) -> Result<(), RequestError> {
-        let Driver { consensus, clients, log, replica, access, .. } = self;
+        let Driver { consensus, clients, log, replica, access, certificates, .. } = self;
         let admin_request = AdminRequest::decode(&query);
         // An admin request arrives as a read, so `check_request` hasn't authorized it.
         let body = RequestBody::Read { consistency: Consistency::Stale, query };
@@ -160,7 +162,11 @@ impl Driver {
         let malformed = |error| RequestError::Malformed { subject: "question", error };
         let response = match admin_request.map_err(malformed)? {
             AdminRequest::CheckPermission(intent) => {
-                access.denial_message(clients, replica, client, &intent)?
+                let denial = access.denial_message(clients, replica, client, &intent)?;
+                if let (true, IntendedAction::Write(command)) = (denial.is_empty(), &intent) {
+                    certificates.check_command(consensus, clients, replica, client, command)?;
+                }
+                denial
             }
             AdminRequest::DataAge => {
                 replica.data_age(consensus, consensus.arrival_time())?.encode()

@@ -112,6 +112,7 @@ impl<I: Io> Server<I> {
             }
             self.close_after_sending(id);
         }
+        self.report_local_certificate();
         self.check_certificate_expiry();
     }
 

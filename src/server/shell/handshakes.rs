@@ -102,6 +102,7 @@ impl<I: Io> Server<I> {
         hello: &Hello,
     ) -> Result<(PeerRelation, ClientIdentity), HandshakeError> {
         let identity = self.authenticator(id).authenticate_inbound(hello)?;
+        self.check_revocation(id, hello.purpose)?;
         match hello.purpose {
             ConnectionKind::Peer => {
                 self.handshaker.check_release(&hello.party)?;
@@ -286,6 +287,7 @@ impl<I: Io> Server<I> {
         self.notify_driver(DriverInput::ClientConnected(client));
         self.notify_driver(DriverInput::ClientFeatureLevel { client, level });
         self.notify_driver(DriverInput::ClientAuthenticated { client, identity, address });
+        self.report_certificates(id);
     }
 
     /// Notifies the driver that the certificate or token of an inbound connection was rejected.
@@ -326,6 +328,11 @@ impl<I: Io> Server<I> {
         reply: &HelloReply,
     ) -> Result<(), ExitReason> {
         self.dialer.on_reply(target, id);
+        // Believe nothing that the holder of a revoked certificate says, not even a rejection.
+        if let Err(rejection) = self.check_revocation(id, ConnectionKind::Peer) {
+            self.close_rejected_outbound(id, target, &rejection);
+            return Ok(());
+        }
         if self.stop_awaiting_non_member(target)
             && self.shares_history(id, &reply.party)
             && self.authenticator(id).authenticate_outbound(reply.party.member).is_ok()
@@ -473,6 +480,7 @@ impl<I: Io> Server<I> {
         let max_feature_level = connection.reader.max_feature_level();
         self.logger.log_peer_connected(member, connection.remote_addr, is_outbound);
         self.schedule_tls_upgrade(id);
+        self.report_certificates(id);
         self.record_feature_levels(member, peer_info.features.highest, max_feature_level);
         if relation == PeerRelation::Bootstrapping {
             self.phase.on_peer_connected(member, peer_info, self.now);

@@ -28,6 +28,7 @@ mod monitoring;
 mod peer_identity;
 mod rejections;
 mod reload;
+mod revocations;
 mod rollback_protection;
 mod serving;
 mod shutdown;
@@ -104,6 +105,8 @@ pub struct Server<I: Io> {
     loss_detector: LossDetector,
     handshaker: Handshaker,
     tls: TlsState,
+    /// The committed configuration that the certificates of clients were last checked against.
+    certificates_checked_index: Index,
     /// When the node started shutting down.
     stopping_since: Option<Time>,
 }
@@ -162,6 +165,7 @@ impl<I: Io> Server<I> {
             loss_detector: LossDetector::default(),
             handshaker,
             tls: TlsState::disabled(),
+            certificates_checked_index: Index::ZERO,
             stopping_since: None,
         };
         server.warn_of_fd_limit();
@@ -272,6 +276,8 @@ impl<I: Io> Server<I> {
     pub fn finish_iteration(&mut self) -> Result<(), ExitReason> {
         self.tls.start_iteration();
         self.reverify_certificates();
+        // A worker's report may have changed the state.
+        self.close_revoked_connections();
         // Read before accepting: each hello frees a slot for another pending handshake.
         self.read_ready_connections()?;
         self.accept_connections();
@@ -288,6 +294,7 @@ impl<I: Io> Server<I> {
             serving.driver.handle(self.io.now(), DriverInput::Clock);
         }
         self.process_driver_outputs()?;
+        self.close_revoked_connections();
         self.flush_all();
         self.resume_paused_clients();
         self.check_pending_exit()

@@ -137,6 +137,7 @@ impl<I: Io> Server<I> {
             self.register_client(id);
         }
         self.report_certificate_warnings();
+        self.report_local_certificate();
         self.report_fd_limit();
         self.report_local_priority();
         self.record_local_feature_levels();

@@ -3,7 +3,7 @@
 //! Each field is a two-byte tag, a two-byte length and the value. identity.rs has the tags 9 to 16.
 
 use bytes::{BufMut, BytesMut};
-use raft_model::{ByteReader, DecodeError, SnapshotId};
+use raft_model::{ByteReader, CertificateId, DecodeError, SnapshotId};
 
 use super::{HelloTags, JoinRequest, PeerInfo, put_optional_cluster, read_optional_cluster};
 use crate::snapshot::SNAPSHOT_ID_BYTES;
@@ -38,6 +38,9 @@ const TAG_SNAPSHOT_WINDOW: u16 = 17;
 
 /// Tags the type of the sender's file system, if it is unsupported.
 const TAG_UNSUPPORTED_FILE_SYSTEM: u16 = 18;
+
+/// Tags the certificate of the user on whose behalf the sender acts.
+const TAG_USER_CERTIFICATE: u16 = 19;
 
 /// Appends the tagged fields that end both handshake messages.
 pub(super) fn put_tagged_fields(peer_info: &PeerInfo, tags: &HelloTags, out: &mut BytesMut) {
@@ -95,6 +98,11 @@ pub(super) fn put_tagged_fields(peer_info: &PeerInfo, tags: &HelloTags, out: &mu
         out.put_u16_le(4);
         out.put_u32_le(magic);
     }
+    if let Some(certificate) = tags.user_certificate {
+        out.put_u16_le(TAG_USER_CERTIFICATE);
+        out.put_u16_le(CertificateId::BYTES as u16);
+        certificate.encode(out);
+    }
 }
 
 /// Reads the tagged fields. The snapshot being restored is stored in `peer_info`, and the other
@@ -137,6 +145,9 @@ pub(super) fn read_tagged_fields(
             }
             TAG_UNSUPPORTED_FILE_SYSTEM => {
                 tags.unsupported_file_system = Some(value_reader.u32("file system")?)
+            }
+            TAG_USER_CERTIFICATE => {
+                tags.user_certificate = Some(CertificateId::decode(&mut value_reader)?)
             }
             _ => return tags.identity.decode_field(tag, value_reader),
         }

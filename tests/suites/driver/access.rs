@@ -3,12 +3,13 @@
 //! The test users come from permissions.rs: `root` is an admin, and `alice` may read `a/` and write
 //! `a/b/`. `CLIENT` is anonymous. A denied request has the rejection code `unsupported`.
 
-use raft_model::{Index, LogId};
-use raft_server::driver::{ClientId, ClientIdentity, NodeEvent};
+use raft_model::{CertificateId, Index, LogId};
+use raft_server::driver::{ClientCertificates, ClientId, ClientIdentity, DriverInput, NodeEvent};
 use raft_state::kv::{
     FEATURE_LEVEL, KeyRange, Operation, PermissionChange, Query, Scan, TokenHash, UserQuery,
     UserQueryResponse,
 };
+use raft_state::machine::users::{Holder, Revocation};
 use raft_wire::{AdminRequest, Consistency, LogRequest, ReplyBody, RequestBody};
 
 use super::cluster::{CLIENT, Cluster, ClusterSpec, member};
@@ -67,6 +68,28 @@ fn get(key: &[u8]) -> RequestBody {
 /// A request that revokes all of alice's permissions.
 fn revoke_alice() -> RequestBody {
     permission_request(&PermissionChange::SetUser { name: "alice", roles: [].into() })
+}
+
+#[test]
+fn requests_that_wait_behind_the_revocation_of_their_certificate_have_no_effect() {
+    let (mut cluster, leader) = cluster_with_users(ClusterSpec::default());
+    authenticate_clients(&mut cluster);
+    let certificate = CertificateId::new(b"CA", &[1]);
+    let certificates = ClientCertificates { own: Some(certificate), forwarded: None };
+    cluster.handle(leader, DriverInput::ClientCertificates { client: ALICE, certificates });
+    assert_eq!(request_as(&mut cluster, ALICE, leader, put(b"a/b/before")), "done");
+
+    let revocation = Revocation { certificate, holder: Holder::User("alice") };
+    let revoke = permission_request(&PermissionChange::RevokeCertificates(vec![revocation]));
+    let revoke_id = cluster.send_as(ROOT, leader, 0, revoke);
+    cluster.send_as(ALICE, leader, 0, put(b"a/b/after"));
+    let watch_id = cluster.send_as(ALICE, leader, 0, watch(&KeyRange::all()));
+    assert_eq!(cluster.wait_for_outcome(revoke_id), "done");
+    cluster.replies.remove(&watch_id);
+    assert_eq!(request_as(&mut cluster, ROOT, leader, put(b"secret")), "done");
+    cluster.converge();
+    assert_ne!(request_as(&mut cluster, ROOT, leader, get(b"a/b/after")), "v");
+    assert!(!cluster.replies.contains_key(&watch_id), "the watch has seen a later write");
 }
 
 #[test]

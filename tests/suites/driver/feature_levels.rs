@@ -42,6 +42,7 @@ fn first_write_waits_for_lowest_level_but_not_for_absent_member() {
 #[test]
 fn write_for_the_executor_waits_for_lowest_level() {
     let mut cluster = Cluster::new(ClusterSpec::default());
+    cluster.kill(3);
     cluster.run_until("a leader", |cluster| cluster.leader().is_some());
     let leader = cluster.leader().unwrap();
     start_stalled_job(&mut cluster, leader, redis_write("HSET h f v"));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use raft_model::DecodeError;
 use raft_state::machine::Error;
-use raft_state::machine::users::{PRIVILEGES_FEATURE_LEVEL, Permissions, UserQuery};
+use raft_state::machine::users::{Permissions, UserQuery};
 use raft_wire::start_read_reply;
 
 use super::Replica;
@@ -100,11 +100,12 @@ impl Replica {
         let frame =
             start_read_reply(read.request_id, read_index, log_time, consensus.staleness(), out);
         let body_start = out.len();
-        let lacks_privileges = reader.limited_level.is_some_and(|it| it < PRIVILEGES_FEATURE_LEVEL);
         let result = if let Some(response) = job_response {
             response.map(|response| out.extend_from_slice(&response))
-        } else if lacks_privileges && Permissions::is_query(&read.query) {
-            machine.common().permissions().without_privileges().encode_response(out);
+        } else if let Some(level) = reader.limited_level
+            && Permissions::is_query(&read.query)
+        {
+            machine.common().permissions().for_feature_level(level).encode_response(out);
             Ok(())
         } else {
             machine.query(reader.requester.as_deref().and_then(Requester::user), &read.query, out)

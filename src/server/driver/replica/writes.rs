@@ -29,8 +29,9 @@ impl Replica {
         command: &[u8],
     ) -> Result<(EntryKind, u32), RequestError> {
         if PermissionChange::matches_tag(command) {
-            PermissionChange::decode(command).map_err(InvalidCommandError::Malformed)?;
-            return Ok((EntryKind::PERMISSIONS, 0));
+            let change =
+                PermissionChange::decode(command).map_err(InvalidCommandError::Malformed)?;
+            return Ok((EntryKind::PERMISSIONS, change.required_feature_level()));
         }
         Ok((EntryKind::COMMAND, self.machine.validate_command(command, limits)?))
     }

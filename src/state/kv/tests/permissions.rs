@@ -4,8 +4,10 @@
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
+use raft_model::{CertificateId, NodeId};
 
 use super::*;
+use crate::machine::users::{Holder, MAX_REVOCATIONS, REVOCATIONS_FEATURE_LEVEL, Revocation};
 
 const TOKEN: &[u8] = b"a token";
 
@@ -34,6 +36,58 @@ fn only_an_entry_can_name_the_author_of_a_change() {
             assert!(PermissionChange::decode_entry(&invalid).is_err());
         }
     }
+}
+
+fn revoke(series: impl Iterator<Item = u16>, renewal: u16) -> PermissionChange<'static> {
+    let holders = [Holder::Unknown, Holder::Node(NodeId::new(3).unwrap()), Holder::User("ann")];
+    let revocations = series.zip(holders.into_iter().cycle()).map(|(series, holder)| Revocation {
+        certificate: CertificateId { series: series.into(), renewal },
+        holder,
+    });
+    PermissionChange::RevokeCertificates(revocations.collect())
+}
+
+#[test]
+fn revocations_only_grow_and_survive_a_snapshot_without_any_user() {
+    let mut replica = TestReplica::default();
+    replica.raise_feature_level(REVOCATIONS_FEATURE_LEVEL);
+    let hash_before = replica.machine.state_hash();
+    for change in [revoke(1..4, 5), revoke(1..2, 2), revoke(2..3, 6)] {
+        assert_eq!(apply_change(&mut replica, &change), Ok(()));
+    }
+    assert_ne!(replica.machine.state_hash(), hash_before);
+    let content = super::snapshots::snapshot_bytes(&replica.machine);
+    let loaded = super::snapshots::load_snapshot(&content, 7).unwrap();
+    assert_eq!(loaded.state_hash(), replica.machine.state_hash());
+    let is_revoked = |(series, renewal)| {
+        loaded.permissions().revocations().contains(CertificateId { series, renewal })
+    };
+    assert_eq!([(1, 0), (1, 5), (2, 6)].map(is_revoked), [true; 3]);
+    assert_eq!([(1, 6), (2, 7), (4, 0)].map(is_revoked), [false; 3]);
+    let for_old_client = loaded.permissions().for_feature_level(REVOCATIONS_FEATURE_LEVEL - 1);
+    assert_eq!(for_old_client, Permissions::default());
+}
+
+#[test]
+fn snapshot_with_revocations_needs_their_feature_level() {
+    let mut replica = TestReplica::default();
+    replica.raise_feature_level(REVOCATIONS_FEATURE_LEVEL - 1);
+    assert_eq!(apply_change(&mut replica, &revoke(0..1, 0)), Ok(()));
+    let content = super::snapshots::snapshot_bytes(&replica.machine);
+    assert!(super::snapshots::load_snapshot(&content, 7).is_err());
+}
+
+#[test]
+fn revocations_beyond_the_limit_are_rejected_together() {
+    let mut replica = TestReplica::default();
+    for start in (0..MAX_REVOCATIONS).step_by(250) {
+        assert_eq!(apply_change(&mut replica, &revoke(start..start + 250, 0)), Ok(()));
+    }
+    let hash = replica.machine.state_hash();
+    let beyond = revoke(MAX_REVOCATIONS - 1..MAX_REVOCATIONS + 1, 1);
+    assert_eq!(apply_change(&mut replica, &beyond), Err(PermissionRejection::TooManyRevocations));
+    assert_eq!(replica.machine.state_hash(), hash);
+    assert_eq!(apply_change(&mut replica, &revoke(0..1, 1)), Ok(()));
 }
 
 fn set_user<'a>(name: &'a str, roles: &[&'a str]) -> PermissionChange<'a> {

@@ -24,7 +24,9 @@ use crate::machine::sessions::{
 };
 use crate::machine::settings::Settings;
 use crate::machine::state::{CommonState, ReplicatedState};
-use crate::machine::users::{PERMISSIONS_LEVEL, Permissions, SESSION_OWNERS_FEATURE_LEVEL};
+use crate::machine::users::{
+    PERMISSIONS_LEVEL, Permissions, REVOCATIONS_FEATURE_LEVEL, SESSION_OWNERS_FEATURE_LEVEL,
+};
 use crate::machine::{Context, Error, RawMachine};
 
 /// Builds a state from the bytes of a [`SnapshotImage`](super::SnapshotImage), which may arrive in
@@ -236,6 +238,9 @@ impl<M: RawMachine> ImageLoader<M> {
         ensure_field(level >= PERMISSIONS_LEVEL, "feature level", level.into())?;
         let permissions = Permissions::decode(encoded)?;
         ensure_field(!permissions.is_empty(), "number of users and roles", 0)?;
+        if !permissions.revocations().is_empty() {
+            ensure_field(level >= REVOCATIONS_FEATURE_LEVEL, "feature level", level.into())?;
+        }
         self.state.common.permissions = Arc::new(permissions);
         Ok(())
     }

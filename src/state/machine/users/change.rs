@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use raft_model::names::read_name;
 use raft_model::{ByteReader, DecodeError, PermissionEntries, PutBytes};
 
+use super::revocations::{MAX_REVOCATIONS, REVOCATIONS_FEATURE_LEVEL, Revocation};
 use super::role::Role;
 use super::token::TokenHash;
 use crate::machine::fields::{read_bounded_u8, reader_after_tag};
@@ -37,6 +38,7 @@ const ADD_TOKEN: u8 = 5;
 const REMOVE_TOKEN: u8 = 6;
 const ENABLE: u8 = 7;
 const DISABLE: u8 = 8;
+const REVOKE_CERTIFICATES: u8 = 9;
 
 const _: () = assert!(
     PermissionEntries::ENABLE_PREFIX[0] == COMMAND_TAG
@@ -99,6 +101,9 @@ pub enum PermissionChange<'a> {
     },
     /// Disables access control, so that every client may do everything. Users and roles are kept.
     Disable,
+    /// Makes all nodes reject these certificates, even while access control is disabled.
+    #[doc(hidden)]
+    RevokeCertificates(Vec<Revocation<'a>>),
 }
 
 /// The reason why a permission change was rejected.
@@ -132,6 +137,12 @@ pub enum PermissionRejection {
          another user an admin role and a token"
     )]
     LastAdmin,
+    /// The limit on revoked certificates is reached.
+    #[error(
+        "limit reached: the log revokes at most {MAX_REVOCATIONS} certificates; nothing was \
+         changed: use revoked.pem, or rotate the CA"
+    )]
+    TooManyRevocations,
 }
 
 impl PermissionRejection {
@@ -144,6 +155,7 @@ impl PermissionRejection {
         PermissionRejection::TokenInUse,
         PermissionRejection::NotAdmin,
         PermissionRejection::LastAdmin,
+        PermissionRejection::TooManyRevocations,
     ];
 
     /// The rejection's name in JSON.
@@ -157,6 +169,7 @@ impl PermissionRejection {
             PermissionRejection::TokenInUse => "token_in_use",
             PermissionRejection::NotAdmin => "not_admin",
             PermissionRejection::LastAdmin => "last_admin",
+            PermissionRejection::TooManyRevocations => "too_many_revocations",
         }
     }
 }
@@ -180,6 +193,17 @@ impl<'a> PermissionChange<'a> {
             PermissionChange::RemoveToken { .. } => "token_rm",
             PermissionChange::Enable { .. } => "permissions_on",
             PermissionChange::Disable => "permissions_off",
+            PermissionChange::RevokeCertificates(_) => "tls_revoke",
+        }
+    }
+
+    /// The feature level that the cluster needs for this change.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn required_feature_level(&self) -> u32 {
+        match self {
+            PermissionChange::RevokeCertificates(_) => REVOCATIONS_FEATURE_LEVEL,
+            _ => PERMISSIONS_LEVEL,
         }
     }
 
@@ -194,7 +218,7 @@ impl<'a> PermissionChange<'a> {
             | PermissionChange::AddToken { user: name, .. }
             | PermissionChange::RemoveToken { user: name, .. }
             | PermissionChange::Enable { by: name } => Some(name),
-            PermissionChange::Disable => None,
+            PermissionChange::Disable | PermissionChange::RevokeCertificates(_) => None,
         }
     }
 
@@ -216,6 +240,7 @@ impl<'a> PermissionChange<'a> {
             PermissionChange::RemoveToken { .. } => REMOVE_TOKEN,
             PermissionChange::Enable { .. } => ENABLE,
             PermissionChange::Disable => DISABLE,
+            PermissionChange::RevokeCertificates(_) => REVOKE_CERTIFICATES,
         });
         if let Some(name) = self.subject() {
             out.put_short_bytes(name.as_bytes());
@@ -225,6 +250,10 @@ impl<'a> PermissionChange<'a> {
             PermissionChange::SetUser { roles, .. } => put_role_names(roles.iter().copied(), out),
             PermissionChange::AddToken { token, .. }
             | PermissionChange::RemoveToken { token, .. } => out.put_slice(&token.0),
+            PermissionChange::RevokeCertificates(revocations) => {
+                out.put_u8(u8::try_from(revocations.len()).expect("at most 255 revocations"));
+                revocations.iter().for_each(|revocation| revocation.encode(out));
+            }
             PermissionChange::RemoveRole { .. }
             | PermissionChange::RemoveUser { .. }
             | PermissionChange::Enable { .. }
@@ -267,6 +296,10 @@ impl<'a> PermissionChange<'a> {
         let kind = reader.u8("change")?;
         if kind == DISABLE {
             return Ok(PermissionChange::Disable);
+        }
+        if kind == REVOKE_CERTIFICATES {
+            let revocations = (0..reader.u8("revocations")?).map(|_| Revocation::decode(reader));
+            return revocations.collect::<Result<_, _>>().map(PermissionChange::RevokeCertificates);
         }
         if !(SET_ROLE..=ENABLE).contains(&kind) {
             return Err(reader.invalid("change", 1, u64::from(kind)));

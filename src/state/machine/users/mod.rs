@@ -1,10 +1,12 @@
-//! Role-based access control: users, roles, tokens, and the log entries that refer to them.
+//! Role-based access control: users, roles, tokens, revoked certificates, and the log entries that
+//! refer to them.
 
 mod change;
 mod command;
 mod permissions;
 mod query;
 mod range;
+mod revocations;
 mod role;
 mod token;
 
@@ -21,6 +23,9 @@ pub use query::{UserQuery, UserQueryResponse};
 pub(super) use raft_model::names::read_name;
 pub use raft_model::names::{MAX_NAME_BYTES, is_valid_name};
 pub use range::KeyRange;
+pub use revocations::{
+    Holder, MAX_REVOCATIONS, REVOCATIONS_FEATURE_LEVEL, Revocation, Revocations,
+};
 pub use role::PRIVILEGES_FEATURE_LEVEL;
 pub use role::{AccessRight, MAX_PREFIX_BYTES, MAX_PREFIXES, Privilege, Role};
 pub use token::TokenHash;

@@ -10,7 +10,8 @@ use super::change::{
     read_role_names, read_token_hash,
 };
 use super::read_name;
-use super::role::Role;
+use super::revocations::{MAX_REVOCATIONS, REVOCATIONS_FEATURE_LEVEL, Revocations};
+use super::role::{PRIVILEGES_FEATURE_LEVEL, Role};
 use super::token::TokenHash;
 use crate::machine::fields::read_bounded_u8;
 
@@ -29,6 +30,7 @@ pub struct Permissions {
     users: BTreeMap<String, User>,
     /// The user of each token.
     token_owners: BTreeMap<TokenHash, String>,
+    revocations: Arc<Revocations>,
 }
 
 /// A user of a cluster.
@@ -90,6 +92,13 @@ impl Permissions {
         Some(user.roles.iter().filter_map(|name| self.roles.get(name)).cloned().collect())
     }
 
+    /// The revoked certificates. Only a revocation replaces the `Arc`.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn revocations(&self) -> &Arc<Revocations> {
+        &self.revocations
+    }
+
     /// Returns a copy with `change` applied.
     #[doc(hidden)]
     pub fn with_change(
@@ -109,20 +118,24 @@ impl Permissions {
         Ok(updated)
     }
 
-    /// Returns a copy without privileges, for clients below feature level 9, which can't decode
-    /// them.
+    /// Returns a copy without what a client of this feature level can't decode.
     #[doc(hidden)]
-    pub fn without_privileges(&self) -> Permissions {
+    pub fn for_feature_level(&self, level: u32) -> Permissions {
         let mut stripped = self.clone();
-        for role in stripped.roles.values_mut() {
-            *role = Arc::new(role.without_privileges());
+        if level < REVOCATIONS_FEATURE_LEVEL {
+            stripped.revocations = Arc::default();
+        }
+        if level < PRIVILEGES_FEATURE_LEVEL {
+            for role in stripped.roles.values_mut() {
+                *role = Arc::new(role.without_privileges());
+            }
         }
         stripped
     }
 
-    /// The total number of users, roles and tokens. Each change copies all of them.
+    /// The total number of users, roles, tokens and revocations. A change may copy all of them.
     pub(crate) fn item_count(&self) -> usize {
-        self.users.len() + self.roles.len() + self.token_owners.len()
+        self.users.len() + self.roles.len() + self.token_owners.len() + self.revocations.len()
     }
 
     /// Applies `change` in place. A rejection may leave it partially applied, so call this on a
@@ -174,6 +187,13 @@ impl Permissions {
                 self.is_enabled = true;
             }
             PermissionChange::Disable => self.is_enabled = false,
+            PermissionChange::RevokeCertificates(added) => {
+                let revocations = Arc::make_mut(&mut self.revocations);
+                added.iter().for_each(|revocation| revocations.insert(revocation.certificate));
+                if revocations.len() > usize::from(MAX_REVOCATIONS) {
+                    return Err(PermissionRejection::TooManyRevocations);
+                }
+            }
         }
         let exceeds_limit =
             self.users.len() > usize::from(MAX_USERS) || self.roles.len() > usize::from(MAX_ROLES);
@@ -189,10 +209,13 @@ impl Permissions {
         })
     }
 
-    /// Whether permissions are disabled and there are no users or roles.
+    /// Whether permissions are disabled and there are no users, roles or revocations.
     #[doc(hidden)]
     pub fn is_empty(&self) -> bool {
-        !self.is_enabled && self.roles.is_empty() && self.users.is_empty()
+        !self.is_enabled
+            && self.roles.is_empty()
+            && self.users.is_empty()
+            && self.revocations.is_empty()
     }
 
     /// The contribution to the state hash. It is 0 for empty permissions, so a cluster that doesn't
@@ -221,6 +244,7 @@ impl Permissions {
             out.put_u8(user.tokens.len() as u8);
             user.tokens.iter().for_each(|token| out.put_slice(&token.0));
         }
+        self.revocations.encode(out);
     }
 
     /// Decodes the output of [`Permissions::encode`]. Rejects trailing bytes, unsorted or duplicate
@@ -248,6 +272,9 @@ impl Permissions {
             let roles = roles.into_iter().map(str::to_owned).collect();
             let tokens = permissions.read_tokens(name, &mut reader)?;
             permissions.users.insert(name.to_owned(), User { roles, tokens });
+        }
+        if reader.offset() < bytes.len() {
+            permissions.revocations = Arc::new(Revocations::decode(&mut reader)?);
         }
         reader.finish()?;
         Ok(permissions)

@@ -56,7 +56,7 @@ fn revoked_certificate_is_not_reported_as_killed_leader() {
     let mut cluster = Cluster::with_tls(&ClusterSpec::STABLE_LEADER, "require");
     cluster.start_all();
     wait_until("node 1 to lead", || cluster.try_ctl("transfer-leader 1 --timeout 5s").code == 0);
-    cluster.ctl("tls revoke node-1");
+    cluster.ctl("tls revoke --offline node-1");
     wait_for_explanation(&cluster, "campaigned because");
     let cause = "node 1, the leader, lost its connections because of a certificate";
     for data_dirs in [vec![], vec![cluster.data_directory(1)]] {

@@ -10,17 +10,18 @@ use super::Gate;
 
 /// Makes the CA of the clients, another CA, and certificates. `$1` is the gate's address.
 const CERTIFICATE_SCRIPT: &str = r#"
-set -e; umask 077
+set -e; umask 077; serial=6
 key() { openssl ecparam -genkey -name prime256v1 -out "$1.key"; }
 root() { key "$1"; openssl req -x509 -new -key "$1.key" -subj "/CN=$1" -out "$1.pem"; }
 sign() {
+    serial=$((serial + 1))
     key "$1"; echo "${4:-extendedKeyUsage=clientAuth}" > extensions
     openssl req -new -key "$1.key" -subj "$3" |
-        openssl x509 -req -CA "$2.pem" -CAkey "$2.key" -set_serial 7 -extfile extensions -out "$1.pem"
+        openssl x509 -req -CA "$2.pem" -CAkey "$2.key" -set_serial "$serial" -extfile extensions -out "$1.pem"
 }
 root ca; root other
 sign gate ca /CN=gate "subjectAltName=IP:$1"
-sign bot ca /O=system:masters/CN=bot; sign cat ca /CN=cat
+sign bot ca /O=system:masters/CN=bot; sign cat ca /CN=cat; sign stolen ca /CN=cat
 sign stranger ca "/CN=No Such User"; sign nameless ca /O=root; sign foreign other /CN=bot
 "#;
 
@@ -104,6 +105,14 @@ fn client_certificate_identifies_etcdctl_user() {
     assert_rejected("bot", &format!("lease revoke {lease}"), PERMISSION_DENIED);
     assert_rejected("stranger", "lease grant 600", PERMISSION_DENIED);
     etcdctl_as("", &format!("put cat/2 v --lease={lease} --user=cat:{cat_token}")).expect_code(0);
+
+    // A revocation concerns one certificate, although the gate already serves its user.
+    assert_eq!(etcdctl_as("stolen", "get cat/1").expect_code(0), "cat/1\nsecret\n");
+    ctl_as_root(&cluster, "tls revoke stolen.pem");
+    for line in ["put cat/1 v", "watch cat/1 --rev=1"] {
+        assert_rejected("stolen", line, "permission denied");
+    }
+    assert_eq!(etcdctl_as("cat", "get cat/1").expect_code(0), "cat/1\nsecret\n");
 
     ctl_as_root(&cluster, "user add gate --role bot --replace");
     assert_rejected("bot", "get bot/1", PERMISSION_DENIED);

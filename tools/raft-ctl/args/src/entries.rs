@@ -18,7 +18,7 @@ const MS_PER_SECOND: u64 = 1000;
 
 /// The entry types of this version, plus two that exist only in filters: `flush` and `expired`.
 /// `founding` and `point` are the names of `bootstrap` and `checkpoint` in JSON.
-const ENTRY_TYPES: [&str; 29] = [
+const ENTRY_TYPES: [&str; 30] = [
     "put",
     "del",
     "cas",
@@ -39,6 +39,7 @@ const ENTRY_TYPES: [&str; 29] = [
     "token_rm",
     "permissions_on",
     "permissions_off",
+    "tls_revoke",
     "bootstrap",
     "founding",
     "configuration",

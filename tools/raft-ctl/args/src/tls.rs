@@ -37,7 +37,8 @@ pub enum TlsCommand {
     /// `renew ca` starts a CA rotation: ca.pem then contains both CAs, and must be copied to all
     /// hosts before other certificates are renewed. `revoke ca` completes the rotation.
     Renew {
-        /// For example node-4; by default all except ca and gate certificates of other issuers
+        /// For example node-4; by default all except ca, revoked ones, and gate certificates of
+        /// other issuers
         #[arg(value_name = "NAME")]
         names: Vec<String>,
         /// Also generate new keys; a revoked certificate always gets one
@@ -49,12 +50,19 @@ pub enum TlsCommand {
     },
     /// Revoke certificates, for example if a key was stolen
     ///
-    /// Adds the certificates and all of their predecessors to the revocation list revoked.pem,
-    /// which every node needs. `tls renew` then issues new ones.
+    /// Revokes the certificates and all of their predecessors through the cluster's log, and adds
+    /// them to revoked.pem if the CA's key is here. Refuses the certificate that a voter uses, and
+    /// the one that authenticates you. `tls renew NAME` issues a new one.
     Revoke {
-        /// For example node-4 or user-alice
+        /// For example node-4 or user-alice, or the path of a .pem file
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
+        /// Revoke only the predecessors, after `tls renew --new-key NAME`
+        #[arg(long)]
+        previous: bool,
+        /// Only write revoked.pem, which you copy to every node; needs no leader, and refuses nothing
+        #[arg(long)]
+        offline: bool,
     },
     /// Show the subject, expiry date and problems of each certificate
     ///

@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use pem::Pem;
 use raft_client::tls::{self, CertificateName, CertificateSubject};
+use raft_model::CertificateId;
 use raft_ops::config::CertificateNames;
 use rcgen::{KeyPair, PublicKeyData};
 use x509_parser::asn1_rs::FromDer;
@@ -65,6 +66,14 @@ impl Certificate {
         tls::Certificate::from_der(&self.der, names)?.subjects(None).next().cloned()
     }
 
+    /// What identifies the certificate in the cluster's log. `None` for a CA, which the log can't
+    /// revoke.
+    pub(crate) fn id(&self) -> Option<CertificateId> {
+        let (_, parsed) = X509Certificate::from_der(&self.der).ok()?;
+        let certificate = tls::Certificate::from_der(&self.der, &CertificateNames::default());
+        certificate.filter(|_| !parsed.is_ca()).map(|certificate| certificate.id())
+    }
+
     pub(crate) fn to_pem(&self) -> String {
         pem::encode(&Pem::new(PEM_TAG, &self.der[..]))
     }
@@ -110,7 +119,7 @@ fn to_system_time(time: ASN1Time) -> SystemTime {
 pub(crate) struct CertificateSerial(pub(crate) Vec<u8>);
 
 /// The first byte of the 11-byte serial numbers issued by this tool.
-const SERIAL_PREFIX: u8 = b'R';
+const SERIAL_PREFIX: u8 = CertificateId::SERIAL_PREFIX;
 
 impl CertificateSerial {
     /// Generates the serial number for a subject's first certificate.

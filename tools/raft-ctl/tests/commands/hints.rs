@@ -39,7 +39,7 @@ fn init_tls(parent: &tempfile::TempDir) -> [String; 2] {
 fn hint_names_the_same_configuration_and_stays_on_one_line() {
     let parent = tempfile::tempdir().unwrap();
     let [config, _] = init_tls(&parent);
-    let screen = terminal_output(40, &["-c", &config, "tls", "revoke", "node-1"]);
+    let screen = terminal_output(40, &["-c", &config, "tls", "revoke", "--offline", "node-1"]);
     let words = shell_words(hinted_command(&screen, "raft-ctl"));
     assert_eq!(words, ["raft-ctl", "-c", &config, "tls", "renew", "node-1"], "{screen}");
 }
@@ -58,6 +58,7 @@ fn chmod_hint_quotes_the_path() {
 fn dry_run_suggests_only_a_dry_run() {
     let parent = tempfile::tempdir().unwrap();
     let [config, _] = init_tls(&parent);
-    let output = raft_ctl(&["-c", &config, "--dry-run", "tls", "revoke", "node-1"], b"");
+    let output =
+        raft_ctl(&["-c", &config, "--dry-run", "tls", "revoke", "--offline", "node-1"], b"");
     output.expect_stdout(" --dry-run tls renew node-1`");
 }

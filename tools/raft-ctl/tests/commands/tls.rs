@@ -165,14 +165,48 @@ fn certificates_are_issued_renewed_and_revoked() {
 
     // A revocation also applies to the certificate that was replaced.
     assert_eq!(["first", "second"].map(is_revoked), [false, false]);
-    host.run_tls(&["revoke", "user-alice"]);
+    host.run_tls(&["revoke", "--offline", "user-alice"]);
     assert_eq!(["first", "second"].map(is_revoked), [true, true]);
     assert!(host.problems().1.iter().any(|(_, problem)| problem.contains("was revoked")));
+    let revoked = read_file(&host.path("tls/user-alice.pem"));
+    host.run(&["tls", "renew"]).expect_code(0);
+    assert_eq!(read_file(&host.path("tls/user-alice.pem")), revoked);
     host.run_tls(&["renew", "user-alice"]);
     assert!(key != read_file(&host.path("tls/user-alice.key")));
     assert_eq!(host.problems(), (0, vec![]));
-    host.run_tls(&["revoke", "node-2"]);
+    host.run_tls(&["revoke", "--offline", "node-2"]);
     assert_eq!(["first", "second"].map(is_revoked), [true, true]);
+}
+
+#[test]
+fn ca_rotation_leaves_a_revoked_user_out() {
+    let host = TestHost::with_certificates();
+    host.run_tls(&["issue", "user-alice"]);
+    host.run_tls(&["revoke", "--offline", "user-alice"]);
+    let revoked = read_file(&host.path("tls/user-alice.pem"));
+    for args in [&["renew", "ca"][..], &["renew", "--new-key"], &["revoke", "ca"]] {
+        host.run_tls(args);
+    }
+    assert_eq!(read_file(&host.path("tls/user-alice.pem")), revoked);
+}
+
+#[test]
+fn revocation_that_would_have_no_effect_or_an_unclear_one_is_refused() {
+    let host = TestHost::with_certificates();
+    let (old, list) = (host.path("old.pem"), read_file(&host.path("tls/revoked.pem")));
+    fs::copy(host.path("tls/client.pem"), &old).unwrap();
+    host.run_tls(&["renew", "client"]);
+    let other = TestHost::with_certificates();
+    for (args, message) in [
+        (&["--previous", "node-1"][..], "no predecessor"),
+        (&[old.as_str()], "client.pem is a renewal"),
+        (&[host.path("tls/ca.pem").as_str()], "isn't the certificate of a node or user"),
+        (&[other.path("tls/client.pem").as_str()], "is from another CA"),
+    ] {
+        let args = [&["tls", "revoke", "--offline"][..], args].concat();
+        host.run(&args).expect_code(2).expect_stderr(message);
+    }
+    assert_eq!(read_file(&host.path("tls/revoked.pem")), list);
 }
 
 #[test]
@@ -180,7 +214,7 @@ fn renew_hint_depends_on_revocation_not_on_file_name() {
     let host = TestHost::with_certificates();
     host.run_tls(&["issue", "user-revoked"]);
     fs::remove_file(host.path("tls/user-revoked.key")).unwrap();
-    host.run_tls(&["revoke", "node-2"]);
+    host.run_tls(&["revoke", "--offline", "node-2"]);
     let (_, problems) = host.problems();
     let problem_for = |name: &str| {
         let (_, problem) = problems.iter().find(|(file, _)| file == name).unwrap();
@@ -270,7 +304,11 @@ fn ca_rotation_keeps_certificates_valid_at_each_step() {
     assert_eq!(host.problems(), (0, vec![]), "both CAs are accepted");
     assert_eq!(host.run_tls(&["show"]).matches("ca.pem").count(), 2, "both are shown");
     host.run(&["tls", "revoke", "ca"]).expect_code(2).expect_stderr("node-10");
-    assert_eq!(host.run(&["tls", "revoke", "client"]).code, 2, "nobody could verify the list");
+    assert_eq!(
+        host.run(&["tls", "revoke", "--offline", "client"]).code,
+        2,
+        "nobody could verify the list"
+    );
     host.run_tls(&["renew"]);
     host.run_tls(&["revoke", "ca"]);
     assert_eq!(host.problems(), (0, vec![]));
@@ -286,7 +324,7 @@ fn ca_rotation_keeps_certificates_valid_at_each_step() {
 fn ca_with_lost_key_can_be_replaced() {
     let host = TestHost::with_certificates();
     host.run_tls(&["issue", "user-bob"]);
-    host.run_tls(&["revoke", "user-bob"]);
+    host.run_tls(&["revoke", "--offline", "user-bob"]);
     fs::remove_file(host.path("tls/ca.key")).unwrap();
     host.run(&["tls", "renew", "ca"]).expect_code(2);
     fs::rename(host.path("tls"), host.path("old")).unwrap();
@@ -315,23 +353,23 @@ fn ca_with_lost_key_can_be_replaced() {
 fn earlier_revocations_are_never_lost() {
     let host = TestHost::with_certificates();
     Credentials::load(&host.tls_files("client")).unwrap();
-    host.run_tls(&["revoke", "node-2"]);
+    host.run_tls(&["revoke", "--offline", "node-2"]);
     let crl = read_file(&host.path("tls/revoked.pem"));
     fs::remove_file(host.path("tls/revoked.pem")).unwrap();
-    for args in [["tls", "revoke", "node-1"], ["tls", "renew", "node-2"]] {
-        host.run(&args).expect_code(2).expect_stderr("revoked.pem is missing");
+    for args in [&["tls", "revoke", "--offline", "node-1"][..], &["tls", "renew", "node-2"]] {
+        host.run(args).expect_code(2).expect_stderr("revoked.pem is missing");
         assert!(!Path::new(&host.path("tls/revoked.pem")).exists());
     }
     // A truncated list, and a file of the wrong kind.
     for corrupt in [&crl[..crl.len() / 2], &read_file(&host.path("tls/ca.pem"))] {
         fs::write(host.path("tls/revoked.pem"), corrupt).unwrap();
-        host.run(&["tls", "revoke", "node-1"]).expect_code(7);
+        host.run(&["tls", "revoke", "--offline", "node-1"]).expect_code(7);
         let (code, problems) = host.problems();
         let files: Vec<&str> = problems.iter().map(|(file, _)| file.as_str()).collect();
         assert_eq!((code, files), (1, vec!["revoked.pem"]), "{problems:?}");
     }
     fs::write(host.path("tls/revoked.pem"), crl).unwrap();
-    let stdout = host.run_tls(&["revoke", "node-1", "--json"]);
+    let stdout = host.run_tls(&["revoke", "--offline", "node-1", "--json"]);
     assert!(stdout.contains("\"revoked\":2}"), "{stdout}");
 
     // An empty file works, as the hint suggests for a cluster without revocations.
@@ -347,7 +385,7 @@ fn ca_and_crl_paths_follow_config() {
     host.write_config(&format!("Ca = {ca}\nRevoked = {revoked}"), [3111, 3112, 3113]);
     let stdout = host.run_tls(&["init"]);
     assert!(stdout.contains(&format!("{ca}  CA")), "{stdout}");
-    host.run_tls(&["revoke", "node-2"]);
+    host.run_tls(&["revoke", "--offline", "node-2"]);
     for (name, exists) in [("ca.pem", false), ("revoked.pem", false), ("ca.key", true)] {
         assert_eq!(Path::new(&host.path("tls")).join(name).exists(), exists, "{name}");
     }

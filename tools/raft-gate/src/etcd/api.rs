@@ -7,6 +7,7 @@ use futures_util::stream::BoxStream;
 use raft_client::{ClientAuth, Options};
 use raft_commands::etcd::TxnLimit;
 use raft_commands::etcd::error::EtcdError;
+use raft_model::CertificateId;
 use raft_ops::config;
 use tokio::time::Instant;
 
@@ -39,8 +40,9 @@ pub(super) enum UserIdentity {
     Gate,
     /// The owner of this token. The token must never be logged.
     Token(Arc<str>),
-    /// The name in a client certificate that the gate has verified.
-    Certificate(Arc<str>),
+    /// The name in a client certificate that the gate has verified. The nodes check whether that
+    /// certificate was revoked, so each has its own connections to them.
+    Certificate(Arc<str>, CertificateId),
 }
 
 /// The state that all calls share.

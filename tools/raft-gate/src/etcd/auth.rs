@@ -49,7 +49,7 @@ impl ApiState {
             return;
         };
         let name = match user {
-            UserIdentity::Certificate(name) => name.to_string(),
+            UserIdentity::Certificate(name, _) => name.to_string(),
             _ => self.upstreams.user_name(user),
         };
         audit::record_denial(kind, &name, &address.to_string(), reason);
@@ -104,10 +104,10 @@ impl CallContext {
                 (name, auth)
             }
             // The nodes decide for each request whether the gate may act as this user.
-            UserIdentity::Certificate(name) => (
-                name.to_string(),
-                gate_upstream.auth.clone().on_behalf_of(name).map_err(|_| PERMISSION_DENIED)?,
-            ),
+            UserIdentity::Certificate(name, certificate) => {
+                let auth = gate_upstream.auth.clone().user_certificate(*certificate);
+                (name.to_string(), auth.on_behalf_of(name).map_err(|_| PERMISSION_DENIED)?)
+            }
         };
         self.api.upstreams.add(&self.user, name, auth, consistency == Consistency::Stale)
     }

@@ -53,6 +53,7 @@ pub(super) fn to_etcd_error(error: ClientError) -> EtcdError {
         },
         // `Door` means that a node rejected the handshake.
         RejectionReason::Door { code: HelloRejection::AUTHENTICATION, .. } => INVALID_AUTH_TOKEN,
+        RejectionReason::Door { code: HelloRejection::USER_REVOKED, .. } => PERMISSION_DENIED,
         // `OpeningAhead`: the opening time of a session is later than log time, which will catch
         // up.
         reason @ (RejectionReason::Door { .. }
@@ -66,7 +67,7 @@ pub(super) fn to_etcd_error(error: ClientError) -> EtcdError {
 impl CallContext {
     /// Like [`to_etcd_error`], but takes the client's authentication method into account.
     pub(super) fn map_error(&self, error: ClientError) -> EtcdError {
-        let UserIdentity::Certificate(user) = &self.user else { return to_etcd_error(error) };
+        let UserIdentity::Certificate(user, _) = &self.user else { return to_etcd_error(error) };
         // A client with a certificate has no token that it could renew, so `INVALID_AUTH_TOKEN`
         // would mislead it.
         let reason = error.to_string();

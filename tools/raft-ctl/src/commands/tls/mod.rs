@@ -6,6 +6,7 @@ mod init;
 mod issue;
 mod renew;
 mod revoke;
+mod revoke_leaves;
 mod show;
 
 use std::path::PathBuf;
@@ -22,6 +23,7 @@ use raft_ops::config::{Config, TlsConfig};
 use raft_ops::daemon::disable_core_dumps;
 
 use self::display::CertificateJson;
+use self::revoke_leaves::RevokeOptions;
 use crate::tls::{
     Certificate, CertificateAuthority, CertificateSerial, IfExists, Subject, TlsDirectory,
 };
@@ -54,7 +56,10 @@ pub(crate) fn run(
         TlsCommand::Renew { names, new_key, valid: validity } => {
             renew::run(names, *new_key, *validity, &pki, out)?
         }
-        TlsCommand::Revoke { names } => revoke::run(names, &pki, out)?,
+        TlsCommand::Revoke { names, previous, offline } => {
+            let options = RevokeOptions { only_previous: *previous, is_offline: *offline, global };
+            revoke::run(names, options, &pki, out)?
+        }
         TlsCommand::Show => return show::run(&pki, out),
     }
     Ok(Exit::Success)

@@ -77,14 +77,22 @@ pub(super) fn run(
     out.print_wrapped("Copy them to their hosts. Running nodes reload the files automatically.", 0)
 }
 
-/// Lists the certificates that this tool has issued for this cluster. A renewal would turn any other
-/// into one that its users reject.
+/// Lists the certificates that this tool has issued for this cluster, and hasn't revoked. A renewal
+/// would turn any other into one that its users reject, or let a revoked holder in again.
 fn default_stems(pki: &ClusterPki) -> Result<Vec<String>, CliError> {
+    let revocations = pki.directory.read_revocations()?.unwrap_or_default();
     let mut stems = Vec::new();
     for stem in pki.directory.list_stems()?.into_iter().filter(|stem| stem != CA_STEM) {
         let certificate = pki.require_certificates(&stem)?.remove(0);
         if is_foreign_gate_certificate(&stem, &certificate) {
             print_note(&format!("{stem}.pem is from another issuer, and is left unchanged"));
+            continue;
+        }
+        if revocations.contains(&certificate) {
+            let renew = pki.suggest("renew", &[&stem]);
+            print_note(&format!(
+                "{stem}.pem is revoked, and is left unchanged: delete it and its key, or run {renew}"
+            ));
             continue;
         }
         if let Some(name) = &certificate.name

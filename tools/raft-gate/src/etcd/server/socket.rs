@@ -95,12 +95,12 @@ impl EtcdSocket {
                 let user_name = certificate.client_name(session);
                 let user_name =
                     user_name.map_err(|reason| AcceptError::Tls(TlsError::Refused(reason)))?;
-                (
-                    Box::new(stream),
-                    user_name.map_or(UserIdentity::Gate, |user_name| {
-                        UserIdentity::Certificate(user_name.into())
-                    }),
-                )
+                let user = match (user_name, certificate.client_certificate_id(session)) {
+                    (Some(name), Some(id)) => UserIdentity::Certificate(name.into(), id),
+                    (Some(_), None) => return mismatch("a client's certificate can't be parsed"),
+                    (None, _) => UserIdentity::Gate,
+                };
+                (Box::new(stream), user)
             }
         };
         let socket = EtcdSocket {

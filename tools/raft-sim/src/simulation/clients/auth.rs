@@ -11,11 +11,13 @@ use bytes::BytesMut;
 use raft_client::ClientAuth;
 use raft_client::rules::HandshakeOptions;
 use raft_model::{
-    Batch, EntryHeader, EntryKind, EntryRef, Index, LogId, LogTime, StartNumber, Term,
+    Batch, CertificateId, EntryHeader, EntryKind, EntryRef, Index, LogId, LogTime, StartNumber,
+    Term,
 };
 use raft_state::kv::{
     AccessRight, Command, Machine, Operation, PermissionChange, Permissions, Query, Role, TokenHash,
 };
+use raft_state::machine::users::{Holder, Revocation};
 use raft_wire::{Consistency, PERMISSION_DENIED, ReplyBody, RequestBody};
 
 use super::connection::{ClientConnection, ConnectionEvent, Timer, endpoint};
@@ -189,6 +191,8 @@ enum AuthRequestKind {
 pub(crate) struct AuthClient {
     client_index: usize,
     is_admin: bool,
+    /// Whether the admin also revokes certificates, which an old node couldn't read.
+    revokes_certificates: bool,
     cluster_name: Option<&'static str>,
     node_count: u64,
     rng: Random,
@@ -210,6 +214,7 @@ impl AuthClient {
         let new_client = |offset| AuthClient {
             client_index: first_index + offset,
             is_admin: offset == 0,
+            revokes_certificates: scenario.has_fault(Fault::Upgrades),
             cluster_name: scenario.cluster_name(),
             node_count: scenario.initial_nodes as u64,
             rng: Random::stream(scenario.seed, &format!("visitor {offset}")),
@@ -255,7 +260,15 @@ impl AuthClient {
             let roles = [&[][..], &["reader"], &["writer"], &["reader", "writer"]];
             let roles = roles[self.rng.below(4) as usize].iter().copied().collect();
             let setup_change = setup_changes().into_iter().nth(self.completed_changes);
-            let change = setup_change.unwrap_or(PermissionChange::SetUser { name: "guest", roles });
+            let change = match setup_change {
+                Some(change) => change,
+                None if self.revokes_certificates && self.rng.permille(250) => {
+                    let certificate = CertificateId::new(b"CA", &[self.rng.below(16) as u8]);
+                    let holder = Holder::Unknown;
+                    PermissionChange::RevokeCertificates(vec![Revocation { certificate, holder }])
+                }
+                None => PermissionChange::SetUser { name: "guest", roles },
+            };
             change.encode(&mut payload);
             return (AuthRequestKind::ChangePermissions, RequestBody::Write(payload.freeze()));
         }

@@ -8,7 +8,9 @@
 use raft_model::feature_level::MIN_FEATURE_LEVEL;
 use raft_model::{EntryKind, EntryRef, Member};
 use raft_server::driver::Driver;
-use raft_state::kv::{ExecutedCommand, FEATURE_LEVEL, FeatureLevel, required_feature_level};
+use raft_state::kv::{
+    ExecutedCommand, FEATURE_LEVEL, FeatureLevel, PermissionChange, required_feature_level,
+};
 use raft_storage::LogWork;
 use raft_wire::VersionRange;
 
@@ -94,6 +96,13 @@ impl Simulation {
         entry: &EntryRef<'_>,
     ) -> Result<(), CheckError> {
         let (id, cluster_level) = (entry.id(), driver.state().feature_level());
+        let check_required = |required: Result<u32, String>| match required {
+            Ok(level) if level <= cluster_level => Ok(()),
+            Ok(level) => Err(format!(
+                "{id} needs feature level {level}, but the cluster has level {cluster_level}"
+            )),
+            Err(error) => Err(format!("{id} can't be read: {error}")),
+        };
         match entry.kind() {
             EntryKind::COMMAND | EntryKind::USER_COMMAND | EntryKind::PERMISSIONS
                 if cluster_level < PREVIOUS_LEVEL =>
@@ -101,13 +110,14 @@ impl Simulation {
                 Err(format!("{id} is a write, but the cluster has feature level {cluster_level}"))
             }
             _ if ExecutedCommand::from_entry(*entry).is_some() => Ok(()),
-            EntryKind::COMMAND => match required_feature_level(entry.payload(), u64::MAX) {
-                Ok(level) if level <= cluster_level => Ok(()),
-                Ok(level) => Err(format!(
-                    "{id} needs feature level {level}, but the cluster has level {cluster_level}"
-                )),
-                Err(error) => Err(format!("{id} can't be read: {error}")),
-            },
+            EntryKind::COMMAND => check_required(
+                required_feature_level(entry.payload(), u64::MAX).map_err(|it| it.to_string()),
+            ),
+            EntryKind::PERMISSIONS => check_required(
+                PermissionChange::decode_entry(entry.payload())
+                    .map(|(change, _)| change.required_feature_level())
+                    .map_err(|it| it.to_string()),
+            ),
             EntryKind::FEATURE_LEVEL => {
                 let decoded = FeatureLevel::decode(entry.payload());
                 let level = decoded.map_err(|error| error.to_string())?.level;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use raft_model::{Bootstrap, ClockOffset, ConfigurationEntry, EntryKind, EntryRef};
 use raft_state::kv::{Checkpoint, FeatureLevel, PermissionChange, Settings};
+use raft_state::machine::users::Revocation;
 use serde_json::{Value, json};
 
 use crate::commands::member_list::{format_members, members_json};
@@ -120,6 +121,10 @@ fn describe_feature_level(level: FeatureLevel<'_>) -> EntryDescription {
 }
 
 fn describe_permissions(change: PermissionChange<'_>) -> EntryDescription {
+    if let PermissionChange::RevokeCertificates(revocations) = &change {
+        let text = Revocation::describe_all(revocations);
+        return EntryDescription::new(text.clone(), json!({ "name": text }));
+    }
     let subject = change.subject();
     // The admin who enables permissions is already displayed as the entry's user.
     let text = subject.filter(|_| !matches!(change, PermissionChange::Enable { .. }));
