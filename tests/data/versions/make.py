@@ -161,6 +161,18 @@ def change_members(*options: str) -> None:
     shutil.rmtree(WORK / "data" / "2")
 
 
+def revoke_certificates() -> None:
+    """Revoke certificates of each kind of holder, one of them except for its last renewal."""
+    for command in (
+        "init",
+        "issue node-2 user-ann gate-example.com",
+        "renew user-ann",
+        "revoke --previous user-ann",
+        "revoke node-2 gate-example.com",
+    ):
+        ctl("--config", "one.ini", "tls", *command.split())
+
+
 def status():
     return node_status(PROGRAMS, f"{HOST}:{PORTS[1]}")
 
@@ -325,6 +337,8 @@ def main():
     if HAS_GATE:
         use_gate()
     change_members()
+    if status()["feature_level"] >= 14:
+        revoke_certificates()
     # Only a change of the state is followed by a point.
     ctl("put", "members", "changed")
     before = settled()

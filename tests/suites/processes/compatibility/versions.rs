@@ -52,18 +52,22 @@ pub(crate) fn read_transcript(version_dir: &Path, name: &str) -> BTreeMap<String
     let blocks =
         text.strip_prefix("$ ").expect("the transcript should start with a command").split("\n$ ");
     let parts = blocks.map(|block| block.split_once('\n').unwrap_or((block, "")));
-    parts.map(|(command, output)| (command.to_owned(), output.trim_end().to_owned())).collect()
+    parts.map(|(command, output)| (command.to_owned(), comparable(command, output))).collect()
 }
 
 /// Returns what the current version prints for `command`.
 fn ctl_output(cluster: &Cluster, command: &str) -> String {
     let output = cluster.try_ctl(command);
     assert!(!output.stdout.is_empty(), "raft-ctl {command}: {output:?}");
-    let text = output.stdout.trim_end();
+    comparable(command, &output.stdout)
+}
+
+fn comparable(command: &str, output: &str) -> String {
+    let text = output.trim_end();
     if command == "export" { without_expiry(text) } else { text.to_owned() }
 }
 
-/// Removes the fields of an export that earlier versions didn't print by default.
+/// Removes the fields of an export that depend on the clock, or that earlier versions didn't print.
 fn without_expiry(export: &str) -> String {
     let strip = |line: &str| match line.split_once("\"expires_at_ms\":") {
         Some((start, rest)) => {
