@@ -39,7 +39,8 @@ pub enum TlsCommand {
     /// hosts. Other certificates are renewed only once every node has loaded it. `revoke ca`
     /// completes the rotation.
     Renew {
-        /// For example node-4; by default all except ca and gate certificates of other issuers
+        /// For example node-4; by default all except ca, revoked ones, and gate certificates of
+        /// other issuers
         #[arg(value_name = "NAME")]
         names: Vec<String>,
         /// Also generate new keys; a revoked certificate always gets one
@@ -54,19 +55,24 @@ pub enum TlsCommand {
     },
     /// Revoke certificates, for example if a key was stolen
     ///
-    /// Adds the certificates and all of their predecessors to the revocation list revoked.pem,
-    /// which every node needs. `tls renew` then issues new ones.
+    /// Revokes the certificates and all of their predecessors through the cluster's log, and adds
+    /// them to revoked.pem if the CA's key is here. Refuses the certificate that a voter uses, and
+    /// the one that authenticates you. `tls renew NAME` issues a new one.
     ///
     /// `revoke ca` removes the previous CAs from ca.pem. It fails while a node or a connected client
     /// has a certificate from one of them, or a node can't be asked.
     Revoke {
-        /// For example node-4 or user-alice
+        /// For example node-4 or user-alice, or the path of a .pem file
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
+        /// Revoke only the predecessors, after `tls renew --new-key NAME`
+        #[arg(long)]
+        previous: bool,
         /// With ca: keep the CAs in this file, instead of the one of ca.key
         #[arg(long, value_name = "FILE")]
         keep: Option<PathBuf>,
-        /// With ca: don't ask the nodes, even if that locks out nodes or clients
+        /// Only write revoked.pem or ca.pem, which you copy to every node; needs no leader, and refuses
+        /// nothing that would lock out a node
         #[arg(long)]
         offline: bool,
     },

@@ -25,6 +25,7 @@ use raft_ops::config::{Config, TlsConfig};
 use raft_ops::daemon::disable_core_dumps;
 
 use self::display::CertificateJson;
+use self::revoke::RevokeOptions;
 use crate::tls::{
     CA_STEM, Certificate, CertificateAuthority, CertificateSerial, IfExists, Subject, TlsDirectory,
 };
@@ -61,13 +62,20 @@ pub(crate) fn run(
             }
             renew::run(names, *new_key, *validity, &pki, out)?
         }
-        TlsCommand::Revoke { names, keep, offline } if *names == [CA_STEM] => {
+        TlsCommand::Revoke { names, previous: false, keep, offline } if *names == [CA_STEM] => {
             rotation::remove_previous_cas(keep.as_deref(), *offline, &pki, out)?
         }
-        TlsCommand::Revoke { keep: Some(_), .. } | TlsCommand::Revoke { offline: true, .. } => {
-            return Err(CliError::usage("--keep and --offline apply only to `tls revoke ca`"));
+        TlsCommand::Revoke { keep: Some(_), .. } => {
+            return Err(CliError::usage("--keep applies only to `tls revoke ca`"));
         }
-        TlsCommand::Revoke { names, .. } => revoke::run(names, &pki, out)?,
+        TlsCommand::Revoke { names, .. } if names.iter().any(|name| name == CA_STEM) => {
+            let message = "ca must be revoked separately, without --previous; nothing was written";
+            return Err(CliError::usage(message));
+        }
+        TlsCommand::Revoke { names, previous, offline, .. } => {
+            let options = RevokeOptions { only_previous: *previous, is_offline: *offline, global };
+            revoke::run(names, options, &pki, out)?
+        }
         TlsCommand::Show => return show::run(&pki, out),
     }
     hosts::update_directories(&pki);
