@@ -130,7 +130,10 @@ impl Driver {
         if required_level > rules.feature_level {
             self.check_feature_level(required_level)?;
         }
-        let Driver { consensus, clients, log, replica, .. } = self;
+        let Driver { consensus, clients, log, replica, certificates, .. } = self;
+        if kind == EntryKind::PERMISSIONS && consensus.raft().leadership_term().is_some() {
+            certificates.check_command(consensus, clients, replica, rules.client, command.bytes)?;
+        }
         if kind == EntryKind::PERMISSIONS {
             authorize_enabling(consensus, clients, replica, rules.client, command.bytes)?;
             self.access.check_disabling(command.bytes)?;

@@ -24,7 +24,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("src/ops/", "allocator duration proc_memory secrets config metrics daemon lib"),
     (
         DRIVER_DIR,
-        "consensus clients service log replica access members snapshots flow execution capacity mod",
+        "consensus clients service log replica access certificates members snapshots flow execution capacity mod",
     ),
     (
         "tools/raft-gate/src/",

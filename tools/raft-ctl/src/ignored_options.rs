@@ -210,6 +210,7 @@ fn event_traits(has_directories: bool, global: &GlobalArgs) -> CommandTraits {
 
 fn tls_traits(command: &TlsCommand) -> CommandTraits {
     let has_dry_run = match command {
+        TlsCommand::Revoke { offline: false, .. } => return CHANGE,
         TlsCommand::Init { .. }
         | TlsCommand::Issue { .. }
         | TlsCommand::Renew { .. }

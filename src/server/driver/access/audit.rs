@@ -8,7 +8,7 @@
 use raft_consensus::{Output, RequestToken};
 use raft_model::{AuditActor, AuditKind, AuditRecord, Index, MemberInfo, Time};
 use raft_ops::daemon::AuditThrottle;
-use raft_state::machine::users::PermissionChange;
+use raft_state::machine::users::{PermissionChange, Revocation};
 
 use super::AccessControl;
 use crate::driver::clients::{ClientIdentity, ClientOrigin, ClientRead, Clients, Requester};
@@ -297,6 +297,7 @@ pub(super) fn describe_permission_change(change: &PermissionChange<'_>) -> Strin
         PermissionChange::AddToken { token, .. } | PermissionChange::RemoveToken { token, .. } => {
             format!("id {}", token.id())
         }
+        PermissionChange::RevokeCertificates(revocations) => Revocation::describe_all(revocations),
         _ => return text,
     };
     format!("{text}: {detail}")

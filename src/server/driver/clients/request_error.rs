@@ -85,6 +85,16 @@ pub enum RequestError {
     PermissionsRequired,
     #[error("the user's rights have changed")]
     RightsChanged,
+    #[error(
+        "node {0} is a voter, and hasn't connected with another certificate; nothing was revoked: \
+         remove the node first, or restart it with a new certificate and key"
+    )]
+    RevokesVoter(raft_model::NodeId),
+    #[error(
+        "you are authenticated by this certificate, which may be the last credential of an admin; \
+         nothing was revoked: use a new certificate and key, another admin's, or an admin's token"
+    )]
+    RevokesOwnCertificate,
 
     // Versions.
     #[error(
@@ -298,6 +308,7 @@ impl RequestError {
             | Self::RightsChanged
             | Self::NotCommittedYet
             | Self::SnapshotDisputed => RejectionCode::NotYet,
+            Self::RevokesVoter(_) | Self::RevokesOwnCertificate => RejectionCode::BadMembers,
             Self::NotBootstrapped(_) => RejectionCode::NotFormed,
             Self::Stopping => RejectionCode::Stopping,
             Self::NoLeader

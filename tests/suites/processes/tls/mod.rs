@@ -9,6 +9,7 @@ mod gate;
 mod plaintext_fallback;
 mod rejections;
 mod required;
+mod revocation;
 mod rotation;
 mod users;
 

@@ -256,7 +256,7 @@ fn add_token(user: &str, context: &Context, out: &mut Output) -> Result<Exit, Cl
 
 /// Waits until all reachable nodes have applied the entry at `index`. With `Mode = require`, a node
 /// that doesn't know a token yet rejects a client that has no other credentials.
-fn wait_until_applied(index: u64, context: &Context) {
+pub(super) fn wait_until_applied(index: u64, context: &Context) {
     let deadline = Instant::now() + TOKEN_PROPAGATION_TIMEOUT;
     loop {
         let cluster = ClusterStatus::query_with_timeout(context, STATUS_POLL_TIMEOUT);
@@ -269,7 +269,7 @@ fn wait_until_applied(index: u64, context: &Context) {
         }
         if Instant::now() >= deadline {
             let lagging_nodes = lagging_nodes.join(", ");
-            log::warn!("{lagging_nodes} will accept the token only after catching up");
+            log::warn!("{lagging_nodes} will know of this change only after catching up");
             return;
         }
         thread::sleep(LEADER_POLL_INTERVAL);
