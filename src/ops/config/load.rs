@@ -305,9 +305,18 @@ impl Loader<'_> {
         self.load_section("Storage", schema::STORAGE_KEYS, &mut settings);
         self.load_section("Snapshot", schema::SNAPSHOT_KEYS, &mut settings);
         self.load_section("Client", schema::CLIENT_KEYS, &mut settings);
-        let IniSettings { config, tls, .. } = &mut settings;
+        let IniSettings { config, tls, requires_permissions, .. } = &mut settings;
         self.load_section("Tls", TLS_KEYS, tls);
         self.require_tls_mode();
+        // This is no error, because `Mode = off` is the way in if no certificate works.
+        if let Some(origin) = self.origins.get(&("Cluster".to_owned(), "RequirePermissions"))
+            && *requires_permissions
+            && tls.mode == TlsMode::Off
+        {
+            let message = "RequirePermissions = True: without TLS, only an admin's existing token \
+                           or --ignore-permissions lets anyone in";
+            self.report.warning(origin, message.to_owned());
+        }
         let mut gate = GateConfig::default();
         self.load_section("Gate", GATE_KEYS, &mut gate);
         // A label is a node's name in the node list.

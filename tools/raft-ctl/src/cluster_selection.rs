@@ -21,7 +21,10 @@ pub(crate) fn check(cli: &Cli, is_given: impl Fn(&str) -> bool) -> Result<(), St
         return Ok(());
     }
     if is_given("config") {
-        return match connects.then(|| first_unlisted_endpoint(global)).flatten() {
+        // `tls` also asks the nodes, and revokes through them.
+        let uses_variable =
+            !is_given("endpoints") && (connects || matches!(cli.command, Command::Tls(_)));
+        return match uses_variable.then(|| first_unlisted_endpoint(global)).flatten() {
             None => Ok(()),
             Some(endpoint) => Err(format!(
                 "RAFT_ENDPOINTS has {endpoint:?}, which may belong to another cluster than the \

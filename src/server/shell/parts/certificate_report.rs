@@ -35,12 +35,22 @@ pub(crate) fn add_clients<S>(
     requester: ClientId,
     now: Time,
 ) {
-    let mut groups: BTreeMap<_, ClientGroup> = BTreeMap::new();
+    // Many connections share a certificate and an address, and each such pair is parsed only once.
+    let mut distinct = BTreeMap::new();
     for connection in connections.values() {
         let ConnectionStage::Client(client) = connection.stage else { continue };
         let Transport::Tls(session) = &connection.transport else { continue };
+        let leaf = session.peer_certificates().and_then(<[_]>::first);
+        let Some(leaf) = leaf.filter(|_| client != requester) else { continue };
+        let idle = now.since(connection.traffic.last_request_at.unwrap_or(connection.opened_at));
+        let key: (IpAddr, &[u8]) = (connection.remote_addr.ip(), leaf.as_ref());
+        let (_, least_idle) = distinct.entry(key).or_insert((session, idle));
+        *least_idle = idle.min(*least_idle);
+    }
+    let mut groups: BTreeMap<_, ClientGroup> = BTreeMap::new();
+    for ((address, _), (session, idle)) in distinct {
         let peer = session.peer().zip(session.peer_certificates());
-        let Some((certificate, chain)) = peer.filter(|_| client != requester) else { continue };
+        let Some((certificate, chain)) = peer else { continue };
         // Successive intermediate CAs may have the same name.
         let intermediates: Vec<&[u8]> = chain.iter().skip(1).map(AsRef::as_ref).collect();
         let issuer = (session.peer_issuer(), intermediates);
@@ -50,12 +60,11 @@ pub(crate) fn add_clients<S>(
         }
         let new_group = || ClientGroup { chain: copy(chain), ..ClientGroup::default() };
         let group = groups.entry(issuer).or_insert_with(new_group);
-        let holder = describe_client(certificate, connection.remote_addr.ip());
+        let holder = describe_client(certificate, address);
         if group.holders.len() >= MAX_HOLDERS && !group.holders.contains_key(&holder) {
             group.has_more = true;
             continue;
         }
-        let idle = now.since(connection.traffic.last_request_at.unwrap_or(connection.opened_at));
         let least_idle = group.holders.entry(holder).or_insert(idle);
         *least_idle = idle.min(*least_idle);
     }

@@ -78,6 +78,7 @@ until is_voter 10.0.0.4; do sleep 0.1; done
 kill -9 $(ip netns pids 10.0.0.3)
 {replace}
 until is_voter 10.0.0.5; do sleep 0.1; done
+{revoke}
 for n in 3 4; do
   expect "$(raft-ctl -n $n get greeting)" hello
 done
@@ -122,9 +123,9 @@ def shell_blocks(text: str) -> list[str]:
 
 def commands() -> str:
     (init,) = shell_blocks(section(README, "Run it on three hosts"))
-    add, replace = shell_blocks(section(MEMBERSHIP, "Hosts that init has set up"))
+    add, replace, revoke = shell_blocks(section(MEMBERSHIP, "Hosts that init has set up"))
     steps, stop = section(TUTORIAL, "Three hosts").split("\n### Stop\n")
-    script = INSTALLED.format(init=init, add=add, replace=replace)
+    script = INSTALLED.format(init=init, add=add, replace=replace, revoke=revoke)
     script += "".join(shell_blocks(steps + section(GATES, "Try it on three hosts") + stop))
     script, checks = re.subn(r"(?m)^(.*?) +# (prints|shows|fails with) (.*)$", expect_output, script)
     assert checks, "the page names no output"

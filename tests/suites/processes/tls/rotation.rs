@@ -95,6 +95,7 @@ fn each_step_waits_for_the_nodes_and_clients_that_missed_the_previous_one() {
     deliver(&mut cluster, 1, "node-1.pem");
     assert_contains(&ctl(&cluster, "tls show"), &["node 2 uses another certificate"]);
     assert_refused(&cluster, "tls revoke ca", &["node 2 uses a certificate", "node 3 uses a"]);
+    assert_refused(&cluster, "tls revoke ca --offline", &["node 2 uses a certificate"]);
     deliver(&mut cluster, 2, "node-2.pem");
     cluster.node(3).kill();
     assert_refused(&cluster, "tls revoke ca", &["node 3 can't be asked", "--offline"]);

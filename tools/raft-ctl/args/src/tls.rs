@@ -71,8 +71,8 @@ pub enum TlsCommand {
         /// With ca: keep the CAs in this file, instead of the one of ca.key
         #[arg(long, value_name = "FILE")]
         keep: Option<PathBuf>,
-        /// Only write revoked.pem or ca.pem, which you copy to every node; needs no leader, and refuses
-        /// nothing that would lock out a node
+        /// Only write revoked.pem, which you copy to every node; needs no leader, and refuses nothing.
+        /// With ca: ignore the clients, and the nodes that can't be asked
         #[arg(long)]
         offline: bool,
     },

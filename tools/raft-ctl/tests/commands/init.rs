@@ -92,9 +92,12 @@ fn hosts_get_only_their_own_keys_and_follow_renewals() {
     let config = workstation.read("raft.ini");
     assert!(config.contains("Host = db2.example.com\nPort = 4000\nListen = 0.0.0.0\n"), "{config}");
     assert!(config.ends_with("Host = fd00::3\nPort = 3111\n"), "{config}");
+    // The `tls` commands try to ask the nodes.
+    let workstation = Workstation::new();
+    workstation.run("init 127.0.0.1:1 127.0.0.1:2 127.0.0.1:3", 0);
     let users = workstation.run("tls show", 0);
     assert_eq!((users.matches("user admin").count(), users.matches("user host").count()), (1, 3));
-    for line in ["tls show", "tls renew --new-key", "tls revoke client-2", "tls renew ca"] {
+    for line in ["tls renew --new-key", "tls revoke --offline client-2", "tls renew ca"] {
         workstation.run(line, 0);
         (1..=3).for_each(|id| workstation.assert_current(id));
     }
@@ -132,14 +135,16 @@ fn added_and_replaced_hosts_keep_edits_and_get_no_revoked_key() {
 
     let three_nodes = workstation.read("raft.ini");
     assert!(workstation.run("host add 10.0.0.4", 0).contains("node-1/raft.ini differs"));
-    workstation.run("host replace 2 10.0.0.5", 0);
+    let old_key = workstation.read("node-2/tls/node-2.key");
+    assert!(workstation.run("host replace 2 10.0.0.5", 0).contains("--previous"));
+    assert_ne!(workstation.read("node-2/tls/node-2.key"), old_key);
     assert!(
         workstation.read("raft.ini").contains("Host = 10.0.0.5\nPort = 4000\nListen = 0.0.0.0\n")
     );
     assert_eq!(workstation.read("node-1/raft.ini"), edited);
     (2..=4).for_each(|id| workstation.assert_current(id));
 
-    workstation.run("tls revoke node-4", 0);
+    workstation.run("tls revoke --offline node-4", 0);
     workstation.assert_writes_nothing("host replace 4", 2, "tls renew node-4`");
     fs::write(workstation.path("raft.ini"), three_nodes).unwrap();
     workstation.run("host add 10.0.0.4", 0);

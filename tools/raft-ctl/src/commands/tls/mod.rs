@@ -11,13 +11,14 @@ mod revoke;
 mod rotation;
 mod show;
 
+use std::cell::OnceCell;
 use std::path::PathBuf;
 use std::slice;
 use std::time::Duration;
 
 use raft_client::tls::{CertificateName, CertificateSubject};
 use raft_ctl_args::{GlobalArgs, TlsCommand};
-use raft_ctl_core::context;
+use raft_ctl_core::context::{self, Context};
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
 use raft_ctl_core::output::{Output, shell_quote};
@@ -43,7 +44,14 @@ pub(crate) fn run(
     let settings = loaded_config.tls().clone();
     let gate_files = loaded_config.gate().certificate_files();
     let config = loaded_config.config;
-    let pki = ClusterPki { directory, config, settings, gate_files, global: global.clone() };
+    let pki = ClusterPki {
+        directory,
+        config,
+        settings,
+        gate_files,
+        global: global.clone(),
+        context: OnceCell::new(),
+    };
     if matches!(command, TlsCommand::Init { .. }) {
         pki.directory.create()?;
     }
@@ -57,9 +65,7 @@ pub(crate) fn run(
         }
         TlsCommand::Issue { names, valid: validity } => issue::run(names, *validity, &pki, out)?,
         TlsCommand::Renew { names, new_key, valid: validity, offline } => {
-            if !offline {
-                rotation::check_renewal(names, &pki)?;
-            }
+            rotation::check_renewal(names, *offline, &pki)?;
             renew::run(names, *new_key, *validity, &pki, out)?
         }
         TlsCommand::Revoke { names, previous: false, keep, offline } if *names == [CA_STEM] => {
@@ -92,6 +98,8 @@ struct ClusterPki {
     gate_files: Option<(PathBuf, PathBuf)>,
     /// The options with which to reach the nodes.
     global: GlobalArgs,
+    /// The result of applying them, once a check has needed it. They may name a pipe.
+    context: OnceCell<Result<Context, CliError>>,
 }
 
 impl ClusterPki {

@@ -43,17 +43,21 @@ pub(super) fn query_nodes(clients: Clients, pki: &ClusterPki) -> Vec<NodeCertifi
         loaded: Err(QueryError::Failed(reason.to_owned())),
     };
     let configured_ids = pki.config.nodes.iter().map(|node| node.id);
-    let context = match connect(&pki.global) {
+    let context = match pki.context.get_or_init(|| connect(&pki.global)) {
         Ok(context) => context,
         Err(error) => return configured_ids.map(|id| unasked(id, error.message())).collect(),
     };
-    let cluster = ClusterStatus::query_all(&context);
-    let mut nodes = NodeCertificates::query(&cluster, clients, &context);
+    let cluster = ClusterStatus::query_all(context);
+    let mut nodes = NodeCertificates::query(&cluster, clients, context);
     let member_ids = cluster.members().iter().map(|member| member.id);
     for id in member_ids.chain(configured_ids.filter(|id| cluster.may_be_member(Some(*id)))) {
         if nodes.iter().all(|node| node.id != Some(id)) {
             nodes.push(unasked(id, "it is at none of the known addresses"));
         }
+    }
+    // Only one of the two has been asked.
+    for pair in cluster.members().windows(2).filter(|pair| pair[0].id == pair[1].id) {
+        nodes.push(unasked(pair[0].id, "it is being replaced"));
     }
     nodes.sort_by_key(|node| node.id);
     nodes

@@ -35,8 +35,25 @@ pub(super) fn run(
         return renew_authority(validity.unwrap_or(DEFAULT_CA_VALIDITY), pki, out);
     }
     let names = if names.is_empty() { default_stems(pki)? } else { names.to_vec() };
+    let issued = renew_certificates(&names, rotate_key, validity, pki)?;
+    // `print_certificates` returns `false` if the output isn't for humans, so that no advice may
+    // follow.
+    if !display::print_certificates(&issued, directory, out)? || directory.dry_run {
+        return Ok(());
+    }
+    out.print_wrapped("Copy them to their hosts. Running nodes reload the files automatically.", 0)
+}
+
+/// Replaces the certificates of nodes, users and gates with these file stems.
+pub(super) fn renew_certificates(
+    names: &[String],
+    rotate_key: bool,
+    validity: Option<Duration>,
+    pki: &ClusterPki,
+) -> Result<Vec<CertificateJson>, CliError> {
+    let directory = &pki.directory;
     let mut renewals = Vec::new();
-    for name in &names {
+    for name in names {
         let certificate = pki.require_certificates(name)?.remove(0);
         let subject = match (&certificate.name, Subject::parse_gate_host(name)) {
             (Some(member), _) => pki.member_subject(member.subject().clone())?,
@@ -69,12 +86,7 @@ pub(super) fn run(
         directory.write_certificates(stem, slice::from_ref(&certificate), IfExists::Replace)?;
         issued.push(CertificateJson::new(stem, Some(&certificate), directory));
     }
-    // `print_certificates` returns `false` if the output isn't for humans, so that no advice may
-    // follow.
-    if !display::print_certificates(&issued, directory, out)? || directory.dry_run {
-        return Ok(());
-    }
-    out.print_wrapped("Copy them to their hosts. Running nodes reload the files automatically.", 0)
+    Ok(issued)
 }
 
 /// Lists the certificates that this tool has issued for this cluster, and hasn't revoked. A renewal

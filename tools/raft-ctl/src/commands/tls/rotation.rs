@@ -24,7 +24,7 @@ use crate::tls::{
 /// How long to wait for nodes and clients without `--timeout`. A node loads changed files within
 /// ten seconds.
 const DEFAULT_WAIT: Duration = Duration::from_secs(12);
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A client that has reloaded its certificate replaces each connection only when it next uses it.
 /// A connection counts as such a leftover if it has been idle for this long, and its holder has
@@ -57,7 +57,8 @@ impl Obstacles {
             for node in query_nodes(clients, pki) {
                 match node.loaded {
                     Ok(Some(loaded)) => nodes.push((node.name, loaded)),
-                    Ok(None) => {}
+                    // It would load its files, whichever they are, when TLS is turned on again.
+                    Ok(None) => unknown.push(format!("{} has TLS turned off", node.name)),
                     Err(error) => unknown.push(format!("{} {error}", node.name)),
                 }
             }
@@ -138,8 +139,12 @@ pub(super) fn check_issue(
 }
 
 /// Fails if `tls renew` with these `names` would move a node or user to a CA that some node may not
-/// trust.
-pub(super) fn check_renewal(names: &[String], pki: &ClusterPki) -> Result<(), CliError> {
+/// trust. With `is_offline`, only the nodes that respond count.
+pub(super) fn check_renewal(
+    names: &[String],
+    is_offline: bool,
+    pki: &ClusterPki,
+) -> Result<(), CliError> {
     if names.iter().any(|name| name == CA_STEM) {
         return Ok(());
     }
@@ -157,7 +162,7 @@ pub(super) fn check_renewal(names: &[String], pki: &ClusterPki) -> Result<(), Cl
     }
     let mut obstacles = find_distrust(&ca, pki);
     // Expired certificates keep the nodes from being asked, and nothing that works is replaced.
-    if moving.iter().all(|certificate| certificate.not_after < SystemTime::now()) {
+    if is_offline || moving.iter().all(|certificate| certificate.not_after < SystemTime::now()) {
         obstacles.unknown.clear();
     }
     require_trust(&ca, obstacles)
@@ -179,9 +184,9 @@ pub(super) fn remove_previous_cas(
     let cas = pki.require_certificates(CA_STEM)?;
     let wanted = match keep {
         Some(path) => read_kept_cas(path, &cas)?,
-        None if pki.settings.names.has_rules() && !directory.key_path(CA_STEM).exists() => {
+        None if !directory.key_path(CA_STEM).exists() => {
             return Err(CliError::usage("without ca.key, it isn't known which CA is the new one")
-                .hint("name a file with its certificate, with --keep; nothing was written"));
+                .hint("restore ca.key, or name a file with the new CA, with --keep; nothing was written"));
         }
         None => vec![directory.load_authority()?.certificate],
     };
@@ -196,12 +201,7 @@ pub(super) fn remove_previous_cas(
             .hint(format!("{hint}; nothing was written")));
     }
     check_local_certificates(&kept, keep.is_some(), pki)?;
-    if !is_offline {
-        let obstacles = Obstacles::find(Clients::Include, pki, |all| find_dependents(all, &kept));
-        let remedy = "copy the new certificates to those hosts and restart clients that keep the \
-                      old ones, or add --offline to lock them out";
-        obstacles.require_none("the previous CA may still be needed", remedy)?;
-    }
+    check_dependents(&kept, is_offline, pki)?;
     directory.write_certificates(CA_STEM, &kept, IfExists::Replace)?;
     if out.is_json() {
         let names = &[CA_STEM.to_owned()];
@@ -216,6 +216,24 @@ pub(super) fn remove_previous_cas(
             0,
         )
     }
+}
+
+/// Fails if a node or client needs a CA that isn't `kept`. `is_offline` waives the clients and the
+/// nodes that don't respond, but never a node that says that it would be locked out.
+fn check_dependents(
+    kept: &[Certificate],
+    is_offline: bool,
+    pki: &ClusterPki,
+) -> Result<(), CliError> {
+    let clients = if is_offline { Clients::Omit } else { Clients::Include };
+    let mut obstacles = Obstacles::find(clients, pki, |nodes| find_dependents(nodes, kept));
+    let mut remedy = "copy the new certificates to those hosts".to_owned();
+    if is_offline {
+        obstacles.unknown.clear();
+    } else {
+        remedy += ", and restart the clients that keep old ones; --offline locks out such clients";
+    }
+    obstacles.require_none("the previous CA may still be needed", &remedy)
 }
 
 /// Reads the CAs that `--keep` names, which must be among `cas`.
@@ -249,7 +267,7 @@ fn check_local_certificates(
         }
     }
     if stems.is_empty() {
-        return Ok(());
+        return check_own_certificate(kept, pki);
     }
     let renew = format!("run {} and copy the new certificates first", pki.suggest("renew", &stems));
     let remedy = if is_external {
@@ -261,6 +279,17 @@ fn check_local_certificates(
     };
     Err(CliError::usage(format!("{} would no longer be accepted", stems.join(", ")))
         .hint(format!("{remedy}; nothing was written")))
+}
+
+/// Fails if `--cert` doesn't come from a `kept` CA. The nodes don't list the client that asks them.
+fn check_own_certificate(kept: &[Certificate], pki: &ClusterPki) -> Result<(), CliError> {
+    let Some(path) = &pki.global.cert else { return Ok(()) };
+    let chain = fs::read(path).ok().and_then(|text| Certificate::parse_pem(&text).ok());
+    if chain.is_none_or(|chain| find_ca(&chain, kept).is_some()) {
+        return Ok(());
+    }
+    Err(CliError::usage(format!("your own {} would no longer be accepted", path.display()))
+        .hint("replace it with a certificate from the new CA first; nothing was written"))
 }
 
 /// Describes the nodes and clients whose certificates don't come from a `kept` CA.

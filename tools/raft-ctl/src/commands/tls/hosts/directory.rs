@@ -63,7 +63,7 @@ impl<'a> HostDirectory<'a> {
     }
 
     /// The file stems of the host's certificates in the cluster's directory.
-    pub(super) fn stems(&self) -> [String; 2] {
+    fn stems(&self) -> [String; 2] {
         [self.node_stem(), self.client_stem()]
     }
 

@@ -1,10 +1,11 @@
-//! `init` and `host`: write raft.ini, the certificates, and a directory for each host. They contact
+//! `init` and `host`: write raft.ini, the certificates, and a directory for each host. They change
 //! no node: the settings in raft.ini make the nodes turn permissions on, and join.
 
 mod directory;
 mod ini_text;
 mod summary;
 
+use std::cell::OnceCell;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -23,8 +24,8 @@ pub(super) use self::directory::update_directories;
 use self::directory::{HostDirectory, is_taken, read_with_mode};
 use self::ini_text::{IniText, node_label};
 use self::summary::Summary;
-use super::{ClusterPki, init};
-use crate::tls::{IfExists, TlsDirectory};
+use super::{ClusterPki, init, renew, rotation};
+use crate::tls::{CA_STEM, IfExists, TlsDirectory};
 
 const CONFIG_MODE: u32 = 0o644;
 
@@ -56,6 +57,7 @@ impl ClusterFile {
             settings: loaded.tls().clone(),
             gate_files: loaded.gate().certificate_files(),
             global: global.clone(),
+            context: OnceCell::new(),
         };
         Ok(ClusterFile { path: path.to_owned(), text, loaded, pki })
     }
@@ -158,7 +160,7 @@ pub(crate) fn run_host(
     check_default_paths(&new)?;
     let has_changed = new.text != old.text;
     let is_edited = fs::read_to_string(host.config_path()).is_ok_and(|text| text != old.text.0);
-    issue_missing_certificates(&host, validity, &new.pki)?;
+    let renewed = issue_certificates(&host, validity, &new.pki)?;
     host.write_credentials()?;
     if is_edited {
         let (copy, saved) = (host.config_path(), host.config_path().with_extension("ini.old"));
@@ -178,7 +180,7 @@ pub(crate) fn run_host(
     }
     new.print_warnings();
     let is_replacement = matches!(command, HostCommand::Replace { .. });
-    Summary::new(&new, &[id]).print_for_new_host(is_replacement, has_changed, out)?;
+    Summary::new(&new, &[id]).print_for_new_host(is_replacement, &renewed, has_changed, out)?;
     Ok(Exit::Success)
 }
 
@@ -231,25 +233,32 @@ fn move_node(
     Ok((node.id, text))
 }
 
-/// Issues the certificates that a host lacks. Fails if one that it has is revoked or expired.
-fn issue_missing_certificates(
+/// Issues the certificates that a host lacks, and gives the others new keys if the CA's key is at
+/// hand, so that the old host's can be revoked. Returns the stems of the latter. Fails if a
+/// certificate is revoked or expired.
+fn issue_certificates(
     host: &HostDirectory<'_>,
     validity: Duration,
     pki: &ClusterPki,
-) -> Result<(), CliError> {
+) -> Result<Vec<String>, CliError> {
     let revocations = pki.directory.read_revocations()?.unwrap_or_default();
-    let (mut missing, mut unusable) = (Vec::new(), Vec::new());
+    let (mut missing, mut unusable, mut renewed) = (Vec::new(), Vec::new(), Vec::new());
+    let can_renew = pki.directory.key_path(CA_STEM).exists();
     for (stem, subject) in host.subjects()? {
         match pki.directory.read_certificates(&stem)? {
             None => missing.push((stem, subject)),
             Some(chain) if revocations.contains(&chain[0]) => unusable.push(stem),
             Some(chain) if chain[0].not_after < SystemTime::now() => unusable.push(stem),
-            Some(_) => {}
+            Some(_) => renewed.extend(can_renew.then_some(stem)),
         }
     }
     if !unusable.is_empty() {
         return Err(CliError::usage("the host's certificates are revoked or have expired")
             .hint(format!("run {} first; nothing was written", pki.suggest("renew", &unusable))));
+    }
+    if !renewed.is_empty() {
+        rotation::check_renewal(&renewed, true, pki)?;
+        renew::renew_certificates(&renewed, true, Some(validity), pki)?;
     }
     // The CA's key may be kept elsewhere, unless it is needed.
     if !missing.is_empty() {
@@ -257,7 +266,7 @@ fn issue_missing_certificates(
         pki.directory.require_revocations(&authority)?;
         pki.issue_certificates(&missing, &authority, validity)?;
     }
-    Ok(())
+    Ok(renewed)
 }
 
 /// Passes a change of raft.ini on to the other hosts' directories, unless that would lose an edit.

@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use super::ClusterFile;
 use super::directory::HostDirectory;
+use crate::tls::CA_STEM;
 
 pub(super) struct Summary<'a> {
     file: &'a ClusterFile,
@@ -26,8 +27,6 @@ struct HostJson {
     node: u16,
     address: String,
     directory: String,
-    #[serde(skip)]
-    stems: [String; 2],
 }
 
 impl<'a> Summary<'a> {
@@ -40,7 +39,6 @@ impl<'a> Summary<'a> {
                 node: node.id.number(),
                 address: node.address().to_string(),
                 directory: host.path.display().to_string(),
-                stems: host.stems(),
             }
         });
         Summary { file, hosts: hosts.collect() }
@@ -61,6 +59,7 @@ impl<'a> Summary<'a> {
     pub(super) fn print_for_new_host(
         &self,
         is_replacement: bool,
+        renewed_stems: &[String],
         has_config_changed: bool,
         out: &mut Output,
     ) -> Result<(), CliError> {
@@ -78,10 +77,16 @@ impl<'a> Summary<'a> {
             } else {
                 format!("AutoJoin is off, so add --join, and run `{raft_ctl} members {verb} {id}`.")
             });
-            if is_replacement {
-                let revoke = pki.suggest("revoke", &host.stems);
+            if !renewed_stems.is_empty() {
+                let revoke =
+                    pki.suggest("revoke", &[&["--previous".to_owned()], renewed_stems].concat());
                 sentences
-                    .push(format!("If others may get the old host's keys, first run {revoke}."));
+                    .push(format!("Once it votes, run {revoke}, or the old host can come back."));
+            } else if is_replacement && !pki.directory.key_path(CA_STEM).exists() {
+                sentences.push(
+                    "Without ca.key, it has the old host's keys: never start that again."
+                        .to_owned(),
+                );
             }
         }
         if has_config_changed {
