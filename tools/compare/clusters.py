@@ -273,7 +273,6 @@ class SecuredCluster(RaftCluster):
         self.control("user", "add", name, "--role", name)
         path = self.directory / f"{name}.token"
         path.touch(0o600)
-        path.touch(mode=0o600)
         path.write_text(self.control("user", "token", name))
         return path
 

@@ -191,7 +191,11 @@ pub(super) fn sanitize(text: &str) -> String {
     let text = match text.split_once(['=', ':']) {
         // No key takes a password, but a user may try one.
         Some((name, _)) if secrets::names_secret(name) => format!("{name}= {REDACTED}"),
-        _ => secrets::redact_with_base64(text),
+        // This is the syntax of redis.conf.
+        _ => match text.trim_start().split_once(char::is_whitespace) {
+            Some((name, _)) if secrets::names_secret(name) => format!("{name} {REDACTED}"),
+            _ => secrets::redact_with_base64(text),
+        },
     };
     let mut sanitized = String::new();
     for (index, character) in text.chars().enumerate() {

@@ -53,8 +53,10 @@ pub const OPTION_VARIABLES: &[&str] = &[
     "RAFT_YES",
 ];
 
-/// Scripts commonly use these for their own purposes, although they resemble one of the above.
-const COMMON_VARIABLES: &[&str] = &["RAFT_CLIENT_IP", "RAFT_NODE_NAME"];
+/// Scripts commonly use these for their own purposes, although they resemble one of the above. The
+/// credentials are those of a gate's client, and only the gate itself rejects them.
+const COMMON_VARIABLES: &[&str] =
+    &["RAFT_CLIENT_IP", "RAFT_GATE_PASSWORD", "RAFT_GATE_TOKEN", "RAFT_NODE_NAME"];
 
 /// Names that the options or other programs suggest, without `RAFT_`, `GATE_` and punctuation.
 const SYNONYMS: &[(&str, &str)] = &[
@@ -63,11 +65,15 @@ const SYNONYMS: &[(&str, &str)] = &[
     ("CACERT", "RAFT_CA"),
     ("CAFILE", "RAFT_CA"),
     ("CERTFILE", "RAFT_CERT"),
+    ("CLIENTCERT", "RAFT_CERT"),
     ("CONFIG", "RAFT_CONFIG"),
     ("RECIPIENT", "RAFT_ARCHIVE_RECIPIENT"),
+    ("REQUIREAUTH", "RAFT_GATE_REQUIRELOGIN"),
+    ("REQUIREPASS", "RAFT_GATE_REQUIRELOGIN"),
     ("SERVERCERT", "RAFT_GATE_CERTIFICATE"),
     ("SERVERCERTKEY", "RAFT_GATE_KEY"),
     ("TOKENFILE", "RAFT_TOKEN_FILE"),
+    ("TOKENFILEPATH", "RAFT_TOKEN_FILE"),
     ("TOKENPATH", "RAFT_TOKEN_FILE"),
 ];
 
@@ -174,8 +180,16 @@ fn similar_options(words: &[&str]) -> impl Iterator<Item = (usize, String)> {
 /// The settings that give the protection for which `words` ask, if they ask for any.
 fn protection_settings(words: &[&str]) -> Option<&'static str> {
     let is_protection = |word: &&str| PROTECTION_WORDS.iter().any(|start| word.starts_with(start));
+    let is_encryption =
+        |word: &&str| ["ENCRYPT", "RECEP", "RECIP"].iter().any(|start| word.starts_with(start));
     match words {
-        ["TLS" | "SSL", ..] | ["ENABLE" | "REQUIRE" | "USE", "TLS" | "SSL"] => {
+        ["ARCHIVE" | "BACKUP", rest @ ..] if rest.iter().any(is_encryption) => {
+            Some("RAFT_ARCHIVE_RECIPIENT")
+        }
+        ["CERTIFICATE"] => Some("RAFT_CERT"),
+        [word, ..] | ["ENABLE" | "REQUIRE" | "USE", word]
+            if word.starts_with("TLS") || word.starts_with("SSL") =>
+        {
             Some("RAFT_TLS_MODE and the other keys of [Tls]")
         }
         ["GATE", rest @ ..] if rest.iter().any(is_protection) => Some(
@@ -217,14 +231,17 @@ mod tests {
                 "RAFT_GATE_REQUIRE_LOGIN RAFT_REQUIRE_LOGIN RAFT_CLUSTER_REQUIRELOGIN \
                  RAFT_GATE_REQUIRESLOGIN RAFT_GAET_REQUIRELOGIN RAFTGATE_REQUIRELOGIN \
                  raft_gate_requirelogin RAFT-GATE-REQUIRE-LOGIN RAFT_GATE_AUTH \
-                 RAFT_GATE_LOGIN_REQUIRED RAFT_GATE_REQUIREPASS",
+                 RAFT_GATE_LOGIN_REQUIRED RAFT_GATE_REQUIREPASS RAFT_REQUIREPASS",
                 "RAFT_GATE_REQUIRELOGIN",
             ),
-            ("RAFT_TLS RAFT_TLSMODE RAFT_TSL_MODE RAFT_TLS_ENABLED RAFT_USE_TLS", "RAFT_TLS_MODE"),
+            ("RAFT_TLS RAFT_TLSMODE RAFT_TSL_MODE RAFT_TLSENABLED RAFT_USE_TLS", "RAFT_TLS_MODE"),
             ("RAFT_TOKENFILE RAFT_GATE_TOKEN_FILE RAFT_TOKEN_FLIE", "RAFT_TOKEN_FILE"),
             ("RAFT_GATE_SERVER_CERT RAFT_GATE_CERT", "RAFT_GATE_CERTIFICATE"),
             ("RAFT_CLUSTER_ID RAFT_CLUSTER_CLUSTER_ID", "RAFT_CLUSTER_CLUSTERID"),
-            ("RAFT_ARCHIVE_RECIPIENTS", "RAFT_ARCHIVE_RECIPIENT"),
+            (
+                "RAFT_ARCHIVE_RECIPIENTS RAFT_ARCHIVE_RECIPIENTS_FILE RAFT_ARCHIVE_ENCRYPT",
+                "RAFT_ARCHIVE_RECIPIENT",
+            ),
             ("RAFT_CACERT RAFT_CA_FILE", "RAFT_CA"),
             ("RAFT_DRYRUN", "RAFT_DRY_RUN"),
         ] {
@@ -241,6 +258,7 @@ mod tests {
         let names = "RAFT RAFT_NODE_ID RAFT_NODE_NAME RAFT_NODE1 RAFT_MODE RAFT_NAME RAFT_HOST \
                      RAFT_PORT RAFT_DEBUG RAFT_CTL RAFT_DATA_DIR RAFT_LOG_FILE RAFT_CONFIG_B \
                      RAFT_ENDPOINT2 RAFT_CLUSTER_SIZE RAFT_GATE_HOST RAFT_GATE_URL RAFT_PASSWORD \
+                     RAFT_GATE_PASSWORD RAFT_GATE_TOKEN \
                      RAFT_TOKEN RAFT_LOCK_TOKEN RAFT_KEY RAFT_VALUE RAFT_VERSION RAFT_EVENT \
                      RAFT_INDEX RAFT_ARCHIVE_TARGET RAFT_SUPERVISOR_PID RAFT_NODE_A_PORT RAFTER";
         let mut variables: Vec<_> = names.split(' ').map(|name| (name, "x")).collect();

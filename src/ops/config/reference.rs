@@ -99,7 +99,7 @@ Flags override the environment, which overrides the file.
   Kubernetes and Docker set for a service.
 - `RAFT_ENDPOINTS`, and `--endpoints` of `raft-gate`, replace only the nodes' addresses. The default
   raft.ini still applies if it has a key in `[Gate]`, TLS, a `ClusterId`, or a `Name` other than
-  `raft`. Pass `-c /dev/null` to read no file.
+  `raft`. It is an error if that file is unreadable or invalid. Pass `-c /dev/null` to read no file.
 
 ## Nodes in the environment
 

@@ -47,7 +47,7 @@ volumes:
   {{- range $volume := deepCopy ($values.extraVolumes | default list) }}
   {{- /* The programs reject a token or key that everybody may read, which is the default of a Secret. */}}
   {{- $files := $volume.secret | default $volume.projected }}
-  {{- if and $files ($root.Values.podSecurityContext).fsGroup (not (hasKey $files "defaultMode")) }}
+  {{- if and $files (not (hasKey $files "defaultMode")) }}
   {{- $_ := set $files "defaultMode" 0440 }}
   {{- end }}
   - {{ toJson $volume }}

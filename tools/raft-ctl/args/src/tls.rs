@@ -49,7 +49,7 @@ pub enum TlsCommand {
         /// How long the new certificates are valid [default: 365d, for ca 3650d]
         #[arg(long, value_name = "TIME", value_parser = parse::long_duration)]
         valid: Option<Duration>,
-        /// During a CA rotation, don't ask the nodes whether they trust the new CA
+        /// During a CA rotation, ignore the nodes that can't be asked whether they trust the new CA
         #[arg(long)]
         offline: bool,
     },

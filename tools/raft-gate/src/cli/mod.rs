@@ -166,12 +166,21 @@ fn effective_gate_config(args: &GateArgs, loaded: &LoadedConfig) -> GateConfig {
 
 /// Loads the credentials with which the gate connects to the nodes.
 fn load_auth(args: &GateArgs, loaded: &LoadedConfig) -> Result<ClientAuth, ExitReason> {
-    // A client may use this variable. Ignoring it would leave the gate with the admin's certificate.
-    if args.auth_files().token.is_none()
-        && env::var_os("RAFT_TOKEN").is_some_and(|it| !it.is_empty())
+    // A client may use these variables. Ignoring one would leave the gate with the admin's certificate.
+    let is_set = |name: &&str| env::var_os(name).is_some_and(|value| !value.is_empty());
+    let files = args.auth_files();
+    if let Some(name) = ["RAFT_TOKEN", "RAFT_GATE_TOKEN"].into_iter().find(is_set)
+        && files.token.is_none()
+        && files.certificate.is_none()
     {
-        let message = "RAFT_TOKEN isn't a setting: put the token into a file and name that in \
-                       RAFT_TOKEN_FILE, or unset the variable";
+        return Err(ExitReason::InvalidConfig(format!(
+            "{name} isn't a setting: put the token into a file and name that in RAFT_TOKEN_FILE, or \
+             unset the variable"
+        )));
+    }
+    if is_set(&"RAFT_GATE_PASSWORD") && !effective_gate_config(args, loaded).require_login {
+        let message = "RAFT_GATE_PASSWORD isn't a setting: set RAFT_GATE_REQUIRELOGIN, so that clients \
+                       log in with their tokens, or unset the variable";
         return Err(ExitReason::InvalidConfig(message.to_owned()));
     }
     let has_tls_section = !loaded.config.nodes.is_empty() || loaded.is_set("Tls", "Mode");

@@ -22,6 +22,7 @@ use raft_wire::{Consistency, ReplyBody};
 use super::api::{ApiState, CallContext, UserIdentity};
 use super::errors::{invalid_response_error, to_etcd_error};
 use super::messages::{AuthenticateRequest, AuthenticateResponse, TxnRequest};
+use super::retries::RequestSize;
 use super::upstream::Upstream;
 use crate::audit;
 
@@ -142,13 +143,17 @@ impl CallContext {
         tokens: Vec<TokenHash>,
         consistency: Consistency,
     ) -> Result<(Index, UserQueryResponse), EtcdError> {
-        let request = ClientRequest::known_users(&UserQuery { tokens }, consistency);
+        let query = UserQuery { tokens };
+        let build_request = || ClientRequest::known_users(&query, consistency);
         let upstream = &self.api.upstreams.gate_user;
         let reply = if consistency == Consistency::Stale {
             let served_index = self.api.cluster.served_index.get();
-            upstream.stale_client.execute_at_least(request, served_index).await
+            upstream.stale_client.execute_at_least(build_request(), served_index).await
+        } else if self.user.needs_token_check(&self.api.cluster) {
+            // This precedes each call of the user, and so needs a call's retries.
+            self.send_with_retry(&upstream.client, || Ok(build_request()), RequestSize::Small).await
         } else {
-            upstream.client.execute(request).await
+            upstream.client.execute(build_request()).await
         };
         let reply = reply.map_err(to_etcd_error)?;
         let ReplyBody::Answer { read_index, answer: response, .. } = reply else {
