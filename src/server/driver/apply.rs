@@ -200,6 +200,7 @@ impl Driver {
         for client in self.certificates.refresh(&self.replica, &self.access) {
             // The client may have requested the revocation, and should learn the outcome.
             self.clients.flush(self.consensus.outbox());
+            self.flow.drop_waiting_writes(client);
             self.on_client_disconnected(client);
         }
     }

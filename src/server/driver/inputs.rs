@@ -60,7 +60,7 @@ pub enum DriverInput {
     /// The certificates of a client that has just authenticated.
     ClientCertificates { client: ClientId, certificates: ClientCertificates },
     /// This node's certificate, or a peer's from its latest handshake.
-    NodeCertificate { node: NodeId, certificate: Option<CertificateId> },
+    NodeCertificate { node: Member, certificate: Option<CertificateId> },
     /// An inbound connection was rejected because of its certificate or token.
     LoginFailed(AuditRecord),
     /// Whether the client connection limit has been reached.
@@ -148,7 +148,7 @@ impl Driver {
                 self.on_client_certificates(client, certificates)
             }
             DriverInput::NodeCertificate { node, certificate } => {
-                self.certificates.set_node(node, certificate)
+                self.certificates.set_node(consensus, node, certificate)
             }
             DriverInput::LoginFailed(record) => access.record_rejection(consensus.outbox(), record),
             DriverInput::ClientsFull(is_full) => clients.set_full(is_full),

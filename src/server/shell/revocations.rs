@@ -85,7 +85,7 @@ impl<I: Io> Server<I> {
         let certificates = self.client_certificates(id);
         self.notify_driver(match self.connections.get(id).map(|connection| connection.stage) {
             Some(ConnectionStage::Peer { member, .. }) => {
-                DriverInput::NodeCertificate { node: member.id, certificate: certificates.own }
+                DriverInput::NodeCertificate { node: member, certificate: certificates.own }
             }
             _ => DriverInput::ClientCertificates { client: client_id(id), certificates },
         });
@@ -95,7 +95,8 @@ impl<I: Io> Server<I> {
     pub(super) fn report_local_certificate(&mut self) {
         let certificate = self.tls.credentials().and_then(|credentials| credentials.certificate());
         let certificate = certificate.map(Certificate::id);
-        self.notify_driver(DriverInput::NodeCertificate { node: self.local_id, certificate });
+        let node = self.handshaker.local_node().member;
+        self.notify_driver(DriverInput::NodeCertificate { node, certificate });
     }
 
     fn remote_certificate(&self, id: ConnectionId) -> Option<&Certificate> {

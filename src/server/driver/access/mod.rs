@@ -175,7 +175,11 @@ impl AccessControl {
             return Ok(false);
         }
         let may_be_stale = self.may_be_stale(replica, request);
-        if may_be_stale && is_leader_only(request) {
+        // The files already have the entries after a revocation that the node has yet to replay.
+        let is_replaying_changes = reads_files(request)
+            && state.applied().index < self.permission_entries.last
+            && self.permission_entries.last <= consensus.raft().commit_index();
+        if is_replaying_changes || may_be_stale && is_leader_only(request) {
             return Err(RequestError::PermissionsChanging);
         }
         if self.is_closed(replica) {

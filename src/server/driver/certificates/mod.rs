@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 
-use raft_model::{CertificateId, MemberRole, NodeId};
+use raft_model::{CertificateId, Member, MemberRole, NodeId};
 use raft_state::machine::users::{Holder, PermissionChange, Revocation, Revocations};
 
 use super::access::AccessControl;
@@ -30,8 +30,9 @@ pub struct ClientCertificates {
 #[derive(Debug, Default)]
 pub(crate) struct CertificateTracker {
     clients: BTreeMap<ClientId, ClientCertificates>,
-    /// This node's certificate, and that of each peer's latest handshake.
-    nodes: BTreeMap<NodeId, CertificateId>,
+    /// This node's certificate, and that of each peer's latest handshake. During a replacement, two
+    /// members have the same id.
+    nodes: BTreeMap<Member, CertificateId>,
     /// The revocations that `clients` were last checked against.
     enforced: Arc<Revocations>,
     /// Whether the shell has yet to check its connections against `enforced`.
@@ -63,7 +64,18 @@ impl CertificateTracker {
         mem::take(&mut self.has_changed)
     }
 
-    pub(crate) fn set_node(&mut self, node: NodeId, certificate: Option<CertificateId>) {
+    pub(crate) fn set_node(
+        &mut self,
+        consensus: &RaftHandle,
+        node: Member,
+        certificate: Option<CertificateId>,
+    ) {
+        let raft = consensus.raft();
+        let configurations = [raft.configuration().1, raft.committed_configuration().1];
+        // Forget earlier incarnations that are no longer members.
+        self.nodes.retain(|other, _| {
+            other.id != node.id || configurations.iter().any(|it| it.member(*other).is_some())
+        });
         match certificate {
             Some(certificate) => self.nodes.insert(node, certificate),
             None => self.nodes.remove(&node),
@@ -143,9 +155,11 @@ impl CertificateTracker {
         let configurations = [raft.configuration().1, raft.committed_configuration().1];
         let members = configurations.into_iter().flat_map(|configuration| configuration.members());
         let voters = members.filter(|member| member.standing != MemberRole::Learner);
-        voters.map(|voter| voter.id).find(|voter| match self.nodes.get(voter) {
-            Some(current) => revocation.certificate.covers(*current),
-            None => revocation.holder == Holder::Node(*voter),
-        })
+        let mut affected =
+            voters.filter(|voter| match voter.identity().and_then(|it| self.nodes.get(&it)) {
+                Some(current) => revocation.certificate.covers(*current),
+                None => revocation.holder == Holder::Node(voter.id),
+            });
+        affected.next().map(|voter| voter.id)
     }
 }

@@ -389,6 +389,12 @@ impl FlowControl {
         }
     }
 
+    pub(crate) fn drop_waiting_writes(&mut self, client: ClientId) {
+        for lane in Lane::ALL {
+            self.queue.take_from((client, lane), |_| true);
+        }
+    }
+
     fn expiry_deadline(&self, now: Time) -> Option<Time> {
         let max_time_needed = 2 * self.window.expected_latency(now);
         let remaining = self.earliest_expiry?.since(now).saturating_sub(max_time_needed);

@@ -11,7 +11,7 @@ use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::context::Context;
 use raft_ctl_core::diagnose;
 use raft_ctl_core::error::CliError;
-use raft_ctl_core::output::{Output, pluralize};
+use raft_ctl_core::output::{Output, pluralize, print_note};
 use raft_model::CertificateId;
 use raft_state::kv::{PermissionChange, PermissionRejection};
 use raft_state::machine::users::{Holder, REVOCATIONS_FEATURE_LEVEL, Revocation};
@@ -75,6 +75,12 @@ pub(super) fn run(
     if let Some((revocations, _)) = list.as_ref().filter(|_| !listed.is_empty()) {
         let note = (!options.is_offline).then(|| "the cluster has revoked them".to_owned());
         directory.write_revocations(revocations).map_err(|error| error.details(note))?;
+    }
+    if list.is_none() && !options.only_previous && !options.global.dry_run {
+        print_note(
+            "where the CA's key is, repeat this command, or `tls renew` there issues certificates \
+             that are revoked too",
+        );
     }
     let revoked = list.map_or(0, |(revocations, _)| revocations.revoked_count());
     if out.is_json() {
