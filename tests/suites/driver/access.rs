@@ -3,7 +3,7 @@
 //! The test users come from permissions.rs: `root` is an admin, and `alice` may read `a/` and write
 //! `a/b/`. `CLIENT` is anonymous. A denied request has the rejection code `unsupported`.
 
-use raft_model::{CertificateId, Index, LogId};
+use raft_model::{CertificateId, Incarnation, Index, LogId, Member};
 use raft_server::driver::{ClientCertificates, ClientId, ClientIdentity, DriverInput, NodeEvent};
 use raft_state::kv::{
     FEATURE_LEVEL, KeyRange, Operation, PermissionChange, Query, Scan, TokenHash, UserQuery,
@@ -90,6 +90,42 @@ fn requests_that_wait_behind_the_revocation_of_their_certificate_have_no_effect(
     cluster.converge();
     assert_ne!(request_as(&mut cluster, ROOT, leader, get(b"a/b/after")), "v");
     assert!(!cluster.replies.contains_key(&watch_id), "the watch has seen a later write");
+}
+
+#[test]
+fn node_serves_no_file_until_it_has_replayed_a_revocation() {
+    let (mut cluster, leader) = cluster_with_users(ClusterSpec::default());
+    let revocation =
+        Revocation { certificate: CertificateId::new(b"CA", &[1]), holder: Holder::Unknown };
+    let revoke = permission_request(&PermissionChange::RevokeCertificates(vec![revocation]));
+    assert_eq!(request_as(&mut cluster, CLIENT, leader, revoke), "done");
+    cluster.converge();
+    let follower = leader % 3 + 1;
+    cluster.kill(follower);
+    cluster.stalled_file_threads.insert(follower);
+    cluster.start(follower);
+    let commit = cluster.applied_index(leader);
+    cluster.run_until("the commit is known", |cluster| {
+        cluster.nodes[&follower].driver.raft().commit_index() >= commit
+    });
+    assert_eq!(request_as(&mut cluster, CLIENT, follower, RequestBody::Snapshots), "not_yet");
+    cluster.stalled_file_threads.clear();
+    cluster.converge();
+    assert_eq!(request_as(&mut cluster, CLIENT, follower, RequestBody::Snapshots), "Snapshots([])");
+}
+
+#[test]
+fn certificate_of_a_successor_does_not_hide_that_of_the_voter() {
+    let (mut cluster, leader) = cluster_with_users(ClusterSpec::default());
+    let voter = member(leader % 3 + 1);
+    let successor = Member { incarnation: Incarnation(999), ..voter };
+    let [old, new] = [1, 2].map(|serial| CertificateId::new(b"CA", &[serial]));
+    for (node, certificate) in [(voter, Some(old)), (successor, Some(new))] {
+        cluster.handle(leader, DriverInput::NodeCertificate { node, certificate });
+    }
+    let revocation = Revocation { certificate: old, holder: Holder::Node(voter.id) };
+    let revoke = permission_request(&PermissionChange::RevokeCertificates(vec![revocation]));
+    assert_eq!(request_as(&mut cluster, CLIENT, leader, revoke), "bad_members");
 }
 
 #[test]
