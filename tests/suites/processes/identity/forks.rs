@@ -4,6 +4,7 @@
 //! The lost branch has the keys `late-*`, which `roll_back_node_3` writes, and the surviving branch has
 //! `other-*`. A node that rejoins quarantines the lost entries in `set-aside/`.
 
+use raft_model::Index;
 use raft_test_cluster::harness::{
     ClusterSpec, NO_LOG_RETENTION, TestVolume, assert_contains, data_files, find_in_file,
     flip_file_bit, make_leader,
@@ -12,6 +13,7 @@ use raft_test_cluster::harness::{
 use super::rollbacks::{roll_back_node_3, roll_back_node_3_after};
 use super::*;
 use crate::membership::auto_join::{AUTO_JOIN, bootstrap_cluster};
+use crate::storage::snapshots::compact_logs;
 
 /// Forks the log by running nodes 2 and 3 while node 1 is down, then restarts node 1. Returns the
 /// directory in which node 1 quarantines the entries that the other nodes lack.
@@ -246,8 +248,8 @@ fn lost_writes_are_quarantined_when_both_sides_compacted_past_the_fork() {
     // A restart opens a new segment, which allows the earlier segments to be deleted.
     cluster.node(1).shut_down();
     cluster.start_node(1);
-    compact_log(&cluster);
-    wait_until("the log to be compacted", || cluster.wait_for_status(1).first.0 > KEY_COUNT as u64);
+    // A follower skips a snapshot while it still writes the previous one.
+    compact_logs(&cluster, &[1], Index(KEY_COUNT as u64));
     restore_image(&mut cluster, 3, &image);
     let dir = fork_and_rejoin(&mut cluster, |cluster| compact_log(cluster));
 

@@ -185,7 +185,9 @@ fn ca_rotation_leaves_a_revoked_user_out() {
     host.run_tls(&["issue", "user-alice"]);
     host.run_tls(&["revoke", "--offline", "user-alice"]);
     let revoked = read_file(&host.path("tls/user-alice.pem"));
-    for args in [&["renew", "ca"][..], &["renew", "--new-key"], &["revoke", "ca"]] {
+    for args in
+        [&["renew", "ca"][..], &["renew", "--new-key", "--offline"], &["revoke", "ca", "--offline"]]
+    {
         host.run_tls(args);
     }
     assert_eq!(read_file(&host.path("tls/user-alice.pem")), revoked);
