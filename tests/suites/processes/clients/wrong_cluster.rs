@@ -94,13 +94,10 @@ fn snapshot_save_does_not_take_the_later_snapshot_of_another_cluster() {
     other.start_node(1);
     (0..10).for_each(|number| drop(other.ctl(&format!("put other{number} 1"))));
     other.ctl("snapshot trigger");
-    cluster.ctl("put mine 1");
     let [first, second] = [&cluster, &other].map(|it| std::net::SocketAddr::from(it.address(1)));
-    if cluster.try_ctl(&format!("snapshot save file --endpoints {first},{second}")).code == 0 {
-        assert_contains(&cluster.ctl("snapshot show file --keys"), &["mine"]);
-    } else {
-        assert!(!cluster.directory().join("file").exists());
-    }
+    let output = cluster.try_ctl(&format!("snapshot save file --endpoints {first},{second}"));
+    assert_contains(&output.stderr, &["different clusters"]);
+    assert!(output.code != 0 && !cluster.directory().join("file").exists());
 }
 
 #[test]

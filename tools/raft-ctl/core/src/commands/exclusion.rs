@@ -6,7 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use raft_model::events::HealthCode;
 use raft_model::{Configuration, NodeId};
 use raft_server::identity::lost_member_advice;
-use raft_wire::{StatusReply, StorageKind};
+use raft_wire::{StatusReply, StatusRole, StorageKind};
 
 use super::cluster_status::{ClusterStatus, QueriedNode};
 use crate::output::{self, pluralize};
@@ -82,6 +82,12 @@ impl ClusterStatus {
         for (node, exclusion) in self.nodes.iter_mut().zip(exclusions) {
             node.exclusion = exclusion;
         }
+    }
+
+    /// Whether more than one node claims to lead, counting the excluded ones.
+    pub(super) fn has_several_leaders(&self) -> bool {
+        let statuses = self.nodes.iter().filter_map(QueriedNode::bootstrapped_status);
+        statuses.filter(|status| status.role == StatusRole::Leader).count() > 1
     }
 
     /// Describes the clusters if the nodes belong to more than one. Only the operator can decide

@@ -22,11 +22,15 @@ use crate::progress::Progress;
 /// How long a follower gets to write its snapshot, besides twice the time that the leader needed.
 const MIN_PATIENCE: Duration = Duration::from_secs(1);
 
+/// How long a silent node may delay the search for a second cluster.
+const CONFLICT_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Returns the leader's new snapshot. With `--node`, also waits until that node has one that is at
 /// least as new.
 pub(super) fn take_snapshot(context: &Context) -> Result<RetainedSnapshot, CliError> {
     let take = || {
         let leader = wait_for_leader(context)?;
+        require_one_cluster(context)?;
         let timeout = context.timeout_or(trigger::DEFAULT_TIMEOUT);
         let started_at = Instant::now();
         let snapshot = trigger::take_snapshot_with_timeout(timeout, &whole_cluster(context))?;
@@ -41,6 +45,17 @@ pub(super) fn take_snapshot(context: &Context) -> Result<RetainedSnapshot, CliEr
 /// Returns the leader's status, even if `--node` selects a follower.
 pub(super) fn wait_for_leader(context: &Context) -> Result<StatusReply, CliError> {
     ClusterStatus::wait_for_leader(&whole_cluster(context))
+}
+
+/// Fails if the addresses lead to several working clusters, any of which may have the caller's writes.
+fn require_one_cluster(context: &Context) -> Result<(), CliError> {
+    let cluster =
+        ClusterStatus::query_with_timeout(&whole_cluster(context), CONFLICT_CHECK_TIMEOUT);
+    match cluster.describe_cluster_conflict().filter(|_| cluster.has_several_leaders()) {
+        Some(conflict) => Err(CliError::new(ErrorCode::WrongCluster, conflict)
+            .hint("name the nodes of one cluster with --endpoints; nothing was saved")),
+        None => Ok(()),
+    }
 }
 
 /// Mentions `--existing`, if the nodes are up but can't take a snapshot.
