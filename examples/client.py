@@ -29,7 +29,7 @@ from pathlib import Path
 # From docs/specs/wire-protocol.md.
 HELLO_MAGIC, RESPONSE_MAGIC = b"\xf7RAFT\r\nH", b"\xf7RAFT\r\nA"
 VERSIONS, FEATURE_LEVELS, CLIENT_ROLE = (1, 1), (0, 1), 2
-NOT_AUTHENTICATED = 4  # a verdict
+NOT_ADMITTED = (4, 26)  # the verdicts `authentication` and `stranger`
 REQUEST, GOODBYE = 0x20, 0x30  # kinds of frames
 WRITE, LINEARIZABLE_READ = b"\x01", b"\x02\x00"  # operations
 DONE, ANSWER, REFUSED = 1, 2, 3  # outcomes
@@ -138,7 +138,7 @@ class Connection:
         _cluster_name, _address, verdict = response.text(1), response.text(1), response.number(2)
         if verdict:
             response.take(16)  # version, feature level and index
-            raise RequestError(response.text(2), is_final=verdict == NOT_AUTHENTICATED)
+            raise RequestError(response.text(2), is_final=verdict in NOT_ADMITTED)
 
     def exchange(self, message: bytes, magic: bytes = b"") -> Fields:
         """Sends a message, and returns what follows the checksum of the next one that arrives."""

@@ -49,6 +49,11 @@ def enter() -> None:
 class RemoteNodes(Nodes):
     address = NODES
 
+    def command(self, program: str, *arguments: str) -> list[str]:
+        """The gates aren't on the nodes' host. Outside a private network, they would use TLS."""
+        settings = ["--set", "Tls.Mode=off"] if program == "raft" else []
+        return super().command(program, *arguments, *settings)
+
 
 class Gate(ProcessGroup):
     """A gate with default settings, which listens at the wildcard address of its host."""

@@ -1,4 +1,5 @@
-//! The TLS part of `--check-config`: loads the `[Tls]` files the same way as a starting node.
+//! The TLS part of `--check-config`: says whom the nodes serve without TLS, and loads the `[Tls]`
+//! files the same way as a starting node.
 
 use std::collections::BTreeSet;
 use std::time::SystemTime;
@@ -8,7 +9,7 @@ use raft_net::tls::{CertificateName, CertificateSubject, Credentials, TlsFiles};
 use raft_ops::config::{LoadedConfig, NodeConfig, TlsMode};
 use raft_ops::daemon::{LineQueue, disable_core_dumps};
 
-use super::local_host::is_local;
+use super::local_host::{is_local, is_loopback};
 
 /// Which of a node's TLS files to load.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -25,6 +26,9 @@ pub(super) fn check_tls_files(
     selected_node: Option<&NodeConfig>,
     output: &LineQueue,
 ) -> bool {
+    if let Some(note) = describe_closed_default(loaded) {
+        output.print_with_level(Level::Warn, &format!("note: {note}\n"));
+    }
     if loaded.tls().mode == TlsMode::Off {
         return true;
     }
@@ -58,6 +62,30 @@ pub(super) fn check_tls_files(
         }
     }
     errors.is_empty()
+}
+
+/// Says which clients the default of `PlaintextHosts` keeps out, if any could reach the nodes.
+fn describe_closed_default(loaded: &LoadedConfig) -> Option<String> {
+    let (tls, nodes) = (loaded.tls(), &loaded.config.nodes);
+    let is_reachable = nodes.iter().any(|node| !is_loopback(&node.listen_address().host));
+    if !is_reachable || tls.serves_strangers() || tls.serves_any_host.is_some() {
+        return None;
+    }
+    let advice = match tls.mode {
+        TlsMode::Off => "set up TLS first, or write Mode = off in [Tls]",
+        TlsMode::Allow | TlsMode::Prefer => {
+            "give them certificates or tokens for TLS first, or start the new release with \
+             PlaintextHosts = any in [Tls]"
+        }
+        TlsMode::Require => return None,
+    };
+    let hosts: BTreeSet<&str> = nodes.iter().map(|node| node.host.as_str()).collect();
+    Some(format!(
+        "without TLS, the nodes serve only loopback and the cluster's own hosts ({}), whereas \
+         release 0.13 serves every host. If clients, gates, archivers or new nodes connect from \
+         elsewhere or through NAT, {advice}, which lets anyone read and change all data",
+        Vec::from_iter(hosts).join(", ")
+    ))
 }
 
 fn load_credentials(

@@ -21,10 +21,12 @@ pub(crate) fn is_local(node: &NodeConfig) -> io::Result<bool> {
 
 /// Whether the two nodes are certainly on the same host. Doesn't resolve names.
 pub(crate) fn is_same_host(a: &NodeConfig, b: &NodeConfig) -> bool {
-    let is_loopback = |node: &NodeConfig| {
-        node.host == "localhost" || node.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
-    };
-    a.host == b.host || is_loopback(a) && is_loopback(b)
+    a.host == b.host || is_loopback(&a.host) && is_loopback(&b.host)
+}
+
+/// Whether `host` is certainly a loopback address. Doesn't resolve names.
+pub(crate) fn is_loopback(host: &str) -> bool {
+    host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
 /// Returns a warning if other hosts can't reach `node`: its host name resolves to a loopback

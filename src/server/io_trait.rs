@@ -16,8 +16,7 @@ use raft_state::machine::checkpoint::FEATURE_LEVEL;
 use raft_storage::{
     FileReport, FileWork, LineageReport, LineageWork, LogReport, LogWork, StorageError,
 };
-use raft_wire::AdminRequest;
-use raft_wire::VersionRange;
+use raft_wire::{AdminRequest, SourceAddresses, VersionRange};
 
 use super::connections::connection::{ConnectionId, DialTarget};
 use super::driver::{Job, JobReport};
@@ -69,6 +68,17 @@ pub trait Io {
     /// Resolves an address. Returns `None` if that would block; the result then arrives as a
     /// [`WorkerReport::Resolved`].
     fn resolve(&mut self, target: DialTarget, address: &Address) -> Option<SocketAddr>;
+
+    /// Starts looking up a host name. A [`WorkerReport::HostResolved`] follows.
+    fn look_up_host(&mut self, _name: &str) {}
+
+    /// Whether `ip` belongs to this host.
+    fn is_this_host(&self, ip: IpAddr) -> bool;
+
+    /// The addresses from which this host reaches the other end of `stream`, if that is another host.
+    fn source_addresses(&self, _stream: &Self::Stream) -> Option<SourceAddresses> {
+        None
+    }
 
     /// The address of this node from which it can dial `remote`, if the kernel would choose another
     /// source. `advertised` is the node's `Host` and `Port`.
@@ -148,6 +158,8 @@ pub enum WorkerReport {
     SnapshotJob(JobReport),
     /// The IP addresses to which a host name resolved.
     Resolved(DialTarget, io::Result<Vec<SocketAddr>>),
+    /// The result of [`Io::look_up_host`] for this name.
+    HostResolved(String, io::Result<Vec<SocketAddr>>),
 }
 
 /// Executes the log thread's work.

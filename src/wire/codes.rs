@@ -257,6 +257,8 @@ hello_rejections! {
         "The two logs have diverged in a way that only a copied directory can cause."
     USER_REVOKED 25 "user_revoked" false
         "The sender acts on behalf of a user whose certificate was revoked."
+    STRANGER 26 "stranger" false
+        "The sender has shown no credential over TLS, and isn't on one of the cluster's own hosts."
 }
 
 #[cfg(test)]

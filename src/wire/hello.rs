@@ -16,7 +16,7 @@ use raft_model::{
 use self::tagged_fields::{put_tagged_fields, read_tagged_fields};
 use super::handshake::{HANDSHAKE_HEADER_BYTES, body_reader, finish_message, start_message};
 use super::identity::IdentityTags;
-use super::{HelloRejection, ObservedAddress, fields};
+use super::{HelloRejection, ObservedAddress, SourceAddresses, fields};
 
 /// The magic bytes that start a hello. The first byte is neither ASCII nor the start of a TLS
 /// record. The CRLF reveals whether the stream was mangled as text.
@@ -66,6 +66,10 @@ pub struct HelloTags {
     pub unsupported_file_system: Option<u32>,
     /// The certificate of the user on whose behalf the sender acts.
     pub user_certificate: Option<CertificateId>,
+    /// Whether the sender serves every host without TLS. `None` if it requires TLS.
+    pub serves_strangers: Option<bool>,
+    /// The addresses from which the sender's host reaches the receiver.
+    pub source_addresses: Option<SourceAddresses>,
 }
 
 // Wire tags of the `ConnectionKind` variants.

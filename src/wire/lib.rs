@@ -61,6 +61,7 @@ mod reader;
 mod reply;
 mod request;
 mod snapshot;
+mod source_addresses;
 mod status;
 mod summary;
 #[cfg(test)]
@@ -109,6 +110,7 @@ pub use reply::{
 pub use reply::{LeaderHint, Reply, ReplyBody, RetainedSnapshot};
 pub use request::{Consistency, Request, RequestBody};
 pub use request::{encode_read, encode_write};
+pub use source_addresses::SourceAddresses;
 pub use status::{HealthReason, MissingNode, PeerReport, StatusReply, StatusRole, StorageKind};
 pub use summary::{DescribeFn, MessageSummary, SummaryValue};
 pub use write_runs::{BorrowedWrite, WriteReplies};

@@ -1,12 +1,13 @@
 //! The IP addresses at which a node observes other members. Nodes share them because a DNS cache
 //! may keep returning a member's old IP address for a long time.
 
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 
 use bytes::{BufMut, BytesMut};
 use raft_model::{Boot, ByteReader, DecodeError, Member};
 
 use super::fields;
+use super::source_addresses::{put_ip, read_ip};
 
 /// The maximum size of an encoded list, which leaves space for the rest of a hello reply.
 const MAX_LIST_BYTES: usize = 5 << 10;
@@ -47,21 +48,17 @@ impl ObservedAddress {
                 member: fields::read_member(reader, ["observed node", "observed incarnation"])?,
                 boot: Boot(fields::read_counter(reader, "observed boot")?),
                 address: fields::read_short_text(reader, "advertised address")?,
-                ip: Ipv6Addr::from_bits(reader.u128("observed IP address")?).to_canonical(),
+                ip: read_ip(reader, "observed IP address")?,
             });
         }
         Ok(observations)
     }
 
     fn encode(&self, out: &mut BytesMut) {
-        let ip = match self.ip {
-            IpAddr::V4(ip) => ip.to_ipv6_mapped(),
-            IpAddr::V6(ip) => ip,
-        };
         fields::put_member(self.member, out);
         out.put_u64_le(self.boot.0);
         fields::put_short_text(&self.address, out);
-        out.put_u128_le(ip.to_bits());
+        put_ip(self.ip, out);
     }
 }
 

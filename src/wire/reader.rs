@@ -226,6 +226,20 @@ impl FrameReader {
         self.tags.unsupported_file_system
     }
 
+    /// Whether the remote node serves every host without TLS, if it has said so.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn serves_strangers(&self) -> Option<bool> {
+        self.tags.serves_strangers
+    }
+
+    /// The addresses from which the remote node's host reaches this one.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn source_addresses(&self) -> Option<super::SourceAddresses> {
+        self.tags.source_addresses
+    }
+
     /// The remote node's leader priority, or 0 if it sent none.
     pub const fn priority(&self) -> u16 {
         self.tags.priority

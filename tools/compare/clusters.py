@@ -232,6 +232,9 @@ class RaftCluster(Cluster):
 
     def node_command(self, index: int) -> list[object]:
         overrides = [word for override in self.overrides for word in ("--set", override)]
+        if self.links and "[Tls]" not in self.settings:
+            # The clients have a namespace of their own, which no other host can reach.
+            overrides += ["--set", "Tls.Mode=off"]
         return [require_program(self.build.node), "-c", "raft.ini", "-n", index + 1, *overrides]
 
     def start_gate(self) -> None:

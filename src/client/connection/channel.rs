@@ -168,6 +168,8 @@ pub struct NodeInfo {
     pub has_own_machine: bool,
     /// The `statfs` type of the node's file system, if it is unsupported.
     pub unsupported_file_system: Option<u32>,
+    /// Whether the node serves every host without TLS. `None` if it requires TLS, or doesn't say.
+    pub serves_strangers: Option<bool>,
 }
 
 /// A message received from a node.
@@ -218,6 +220,7 @@ impl Channel {
         NodeInfo {
             history: self.reader.identity().history,
             unsupported_file_system: self.reader.unsupported_file_system(),
+            serves_strangers: self.reader.serves_strangers(),
             held_level: self.reader.max_feature_level(),
             has_own_machine: self.reader.state_machine().is_some(),
         }

@@ -180,6 +180,7 @@ impl ClientError {
             RejectionReason::Door { code, .. } => matches!(
                 code,
                 HelloRejection::AUTHENTICATION
+                    | HelloRejection::STRANGER
                     | HelloRejection::USER_REVOKED
                     | HelloRejection::WRONG_CLUSTER
                     | HelloRejection::WRONG_NAME

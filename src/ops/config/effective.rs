@@ -21,7 +21,13 @@ pub(super) fn render(loaded: &LoadedConfig) -> String {
         writer.push_line(&format!("; Disk of each node: {requirement}."));
     }
     writer.write_section("Client", schema::CLIENT_KEYS, &settings);
-    writer.write_section("Tls", TLS_KEYS, loaded.tls());
+    if loaded.tls().is_mode_set {
+        writer.write_section("Tls", TLS_KEYS, loaded.tls());
+    } else {
+        // No value of `Mode` stands for its absence, and the other keys need a `Mode`.
+        writer.write_header("Tls");
+        writer.push_line("; No Mode: no TLS, and only the cluster's own hosts are served.");
+    }
     writer.write_section("Gate", GATE_KEYS, loaded.gate());
     writer.write_header("Nodes");
     for node in &config.nodes {

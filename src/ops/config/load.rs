@@ -308,6 +308,7 @@ impl Loader<'_> {
         let IniSettings { config, tls, requires_permissions, .. } = &mut settings;
         self.load_section("Tls", TLS_KEYS, tls);
         self.require_tls_mode();
+        tls.is_mode_set = self.origins.contains_key(&("Tls".to_owned(), "Mode"));
         // This is no error, because `Mode = off` is the way in if no certificate works.
         if let Some(origin) = self.origins.get(&("Cluster".to_owned(), "RequirePermissions"))
             && *requires_permissions
@@ -370,7 +371,7 @@ impl Loader<'_> {
         {
             let message = format!(
                 "{key} has no effect without a Mode in [Tls]; set Mode = require to use TLS, or \
-                 Mode = off to stay without it"
+                 remove the key"
             );
             self.report.error(origin, message);
         }

@@ -28,6 +28,11 @@ pub struct TlsConfig {
     pub revoked: Option<PathBuf>,
     /// Maps names in certificates to nodes and users.
     pub names: CertificateNames,
+    /// Whether `PlaintextHosts` is `any`, if it is set.
+    #[doc(hidden)]
+    pub serves_any_host: Option<bool>,
+    /// Whether the operator has written `Mode` out, even if as its default.
+    pub(super) is_mode_set: bool,
 }
 
 /// Which connections use TLS.
@@ -55,19 +60,39 @@ impl TlsMode {
 
 const MODE_NAMES: &[&str] = &["off", "allow", "prefer", "require"];
 
+const PLAINTEXT_HOSTS: [&str; 2] = ["cluster", "any"];
+
 pub(super) const TLS_KEYS: &[KeySpec<TlsConfig>] = &[
     KeySpec {
         name: "Mode",
-        default: KeyDefault::Text("off"),
+        default: KeyDefault::Absent("no TLS, and only the cluster's own hosts are served"),
         kind: ValueKind::Choice {
             choices: MODE_NAMES,
             store: |tls, index| tls.mode = TlsMode::ALL[index],
             selected_index: |tls| tls.mode as usize,
         },
-        doc: "`allow` and `prefer` accept connections with and without TLS, so that a running \
+        doc: "With `off`, anyone who can reach a node can read and change all data. \
+              `allow` and `prefer` accept connections with and without TLS, so that a running \
               cluster can [switch](../how-to/security.md#change-a-running-cluster). With `prefer`, the node \
               also connects with TLS where it can. If any other key of this section is set, this \
               one must be too.",
+    },
+    KeySpec {
+        name: "PlaintextHosts",
+        default: KeyDefault::Absent("`any` with `Mode = off`, otherwise `cluster`"),
+        kind: ValueKind::Text {
+            allowed: "cluster or any",
+            store: |tls, text| {
+                let index = PLAINTEXT_HOSTS.iter().position(|name| name.eq_ignore_ascii_case(text));
+                tls.serves_any_host = Some(index.ok_or("must be cluster or any")? == 1);
+                Ok(())
+            },
+            format: |tls| tls.serves_any_host.map(|any| PLAINTEXT_HOSTS[usize::from(any)].into()),
+        },
+        doc: "Whom a node serves without a certificate or a token over TLS: only the cluster's \
+              [own hosts](../concepts.md#glossary), or anyone. With `any`, clients on other hosts \
+              keep working while a cluster switches between `off` and `require`. \
+              `Mode = require` ignores this key.",
     },
     KeySpec {
         name: "Directory",
@@ -127,6 +152,14 @@ pub(super) const TLS_KEYS: &[KeySpec<TlsConfig>] = &[
 ];
 
 impl TlsConfig {
+    /// Whether a node serves every host without TLS, and not just the cluster's own.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn serves_strangers(&self) -> bool {
+        let is_off = self.is_mode_set && self.mode == TlsMode::Off;
+        self.mode != TlsMode::Require && self.serves_any_host.unwrap_or(is_off)
+    }
+
     /// The path of the CA certificates.
     #[must_use]
     pub fn ca_file(&self) -> PathBuf {
@@ -166,6 +199,8 @@ impl Default for TlsConfig {
             key: None,
             revoked: None,
             names: CertificateNames::default(),
+            serves_any_host: None,
+            is_mode_set: false,
         };
         with_defaults(blank, TLS_KEYS)
     }

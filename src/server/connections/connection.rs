@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 
 use raft_model::{ClusterId, Epoch, LogId, Member, NodeId, StartNumber, Time};
 use raft_net::tls::Credentials;
-use raft_wire::{ConnectionKind, FillResult, FrameReader, PeerState};
+use raft_wire::{ConnectionKind, FillResult, FrameReader, Hello, PeerState, SourceAddresses};
 
 use super::handshake::PeerRelation;
 use super::send_queue::{MAX_IO_SLICES, SendQueue};
@@ -111,6 +111,10 @@ pub(crate) struct Connection<S> {
     pub(crate) hello_arrived_after: Time,
     /// Whether this node was in no cluster when it sent its hello.
     pub(crate) sent_hello_without_cluster: bool,
+    /// The remote side's hello, while it waits for DNS.
+    pub(crate) waiting_hello: Option<Box<Hello>>,
+    /// The source addresses that this node has told the peer.
+    pub(crate) announced_sources: Option<SourceAddresses>,
     /// The latest state that the peer has reported on this connection.
     pub(crate) peer_state: Option<Box<PeerState>>,
     /// Set while the peer is being probed for liveness: the start number of the *rival*, another
@@ -212,6 +216,8 @@ impl<S: Read + Write> Connection<S> {
             opened_at: now,
             hello_arrived_after: now,
             sent_hello_without_cluster: false,
+            waiting_hello: None,
+            announced_sources: None,
             peer_state: None,
             probe_pending_for: None,
             probe_answered_for: None,

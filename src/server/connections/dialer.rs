@@ -184,6 +184,11 @@ impl Dialer {
         self.targets.get(&target)?.address()
     }
 
+    /// Every address at which any target may be dialed.
+    pub(crate) fn all_addresses(&self) -> impl Iterator<Item = &Address> {
+        self.targets.values().flat_map(|state| state.addresses.values())
+    }
+
     /// A target that should be dialed now, if there is one.
     pub(crate) fn ready_target(&self, now: Time) -> Option<DialTarget> {
         let is_ready =

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use mio::net::{TcpListener, TcpStream};
 use raft_ops::config::Address;
+use raft_wire::SourceAddresses;
 use rustix::io::Errno;
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 
@@ -179,14 +180,37 @@ pub(crate) fn own_source_ip(
         // This deadline never blocks. The answer of a new lookup serves the next dial.
         own = raft_net::resolve(advertised, Instant::now()).ok()?;
     }
-    let any_ip: IpAddr =
-        if remote.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let kernel_ip = routed_source_ip(any_ip, remote);
+    let kernel_ip = default_source_ip(remote);
     let mut own_ips = own.iter().map(SocketAddr::ip).filter(|ip| !ip.is_loopback());
     if own_ips.clone().any(|ip| Some(ip) == kernel_ip) {
         return None;
     }
     own_ips.find(|ip| ip.is_ipv4() == remote.is_ipv4() && routed_source_ip(*ip, remote).is_some())
+}
+
+/// Whether `ip` belongs to this host. Binding it would prove nothing with `ip_nonlocal_bind`.
+pub(crate) fn is_this_host(ip: IpAddr) -> bool {
+    let ip = ip.to_canonical();
+    // The port plays no part, but must not be 0.
+    ip.is_loopback() || default_source_ip(SocketAddr::new(ip, 1)) == Some(ip)
+}
+
+/// The addresses from which this host reaches the other end of `stream`, unless that is loopback.
+pub(crate) fn source_addresses(stream: &TcpStream) -> Option<SourceAddresses> {
+    let mut remote = stream.peer_addr().ok()?;
+    remote.set_ip(remote.ip().to_canonical());
+    if remote.ip().is_loopback() {
+        return None;
+    }
+    let connection = stream.local_addr().ok()?.ip().to_canonical();
+    Some(SourceAddresses { connection, default: default_source_ip(remote)? })
+}
+
+/// The source address that the kernel chooses for packets to `remote`.
+fn default_source_ip(remote: SocketAddr) -> Option<IpAddr> {
+    let any_ip: IpAddr =
+        if remote.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    routed_source_ip(any_ip, remote)
 }
 
 /// The source address of packets to `remote` from a socket that is bound to `local`. `None` if

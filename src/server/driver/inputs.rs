@@ -57,6 +57,8 @@ pub enum DriverInput {
     ClientFeatureLevel { client: ClientId, level: u32 },
     /// A client that connected from `address` has authenticated.
     ClientAuthenticated { client: ClientId, identity: ClientIdentity, address: String },
+    /// A client has no TLS, although it or a member is on another host.
+    ClientExposed(ClientId),
     /// The certificates of a client that has just authenticated.
     ClientCertificates { client: ClientId, certificates: ClientCertificates },
     /// This node's certificate, or a peer's from its latest handshake.
@@ -144,6 +146,7 @@ impl Driver {
             DriverInput::ClientAuthenticated { client, identity, address } => {
                 clients.set_origin(client, ClientOrigin { identity, address });
             }
+            DriverInput::ClientExposed(client) => clients.set_exposed(client),
             DriverInput::ClientCertificates { client, certificates } => {
                 self.on_client_certificates(client, certificates)
             }

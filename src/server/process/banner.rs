@@ -8,7 +8,7 @@ use std::time::Duration;
 use log::Level;
 use raft_model::events::{LogEvent, log_event};
 use raft_model::{Boot, ClusterId, Incarnation};
-use raft_ops::config::{Config, StorageClass, SyncPolicy, TlsMode};
+use raft_ops::config::{Config, StorageClass, SyncPolicy, TlsConfig, TlsMode};
 use raft_ops::daemon::{LogFormat, LogHandle, RECORDER_TARGET};
 
 use crate::data::directory::pluralize;
@@ -27,8 +27,14 @@ pub fn durability_warnings(config: &Config) -> Vec<&'static str> {
 
 /// Describes who may connect. User permissions are irrelevant here: without TLS, an attacker can
 /// also impersonate a node, and nodes need no permissions.
-const fn security_summary(mode: TlsMode) -> &'static str {
-    match mode {
+fn security_summary(tls: &TlsConfig) -> &'static str {
+    match tls.mode {
+        TlsMode::Off if !tls.serves_strangers() => {
+            "no TLS: serves only loopback and the cluster's own hosts"
+        }
+        TlsMode::Allow | TlsMode::Prefer if !tls.serves_strangers() => {
+            "TLS is optional for loopback and the cluster's own hosts; others need it"
+        }
         TlsMode::Off => "no TLS: anyone who can reach this port can read and change all data",
         TlsMode::Allow | TlsMode::Prefer => {
             "TLS is optional: anyone who can reach this port can read and change all data"
@@ -57,7 +63,7 @@ pub struct StartupBanner {
     pub(super) disk_requirement: Option<String>,
     /// The address on which the node listens, or the first of several.
     pub listen_address: SocketAddr,
-    pub(super) tls: TlsMode,
+    pub(super) tls: TlsConfig,
     /// What recovery found, one line per fact.
     pub(super) recovery_notes: Vec<String>,
     pub(super) recovery_time: Duration,
@@ -108,7 +114,7 @@ impl StartupBanner {
             write_line("disk", requirement);
         }
         write_line("listening on", &self.listen_address.to_string());
-        write_line("security", security_summary(self.tls));
+        write_line("security", security_summary(&self.tls));
         write_line("start", &format!("{} of incarnation {}", self.boot, self.incarnation));
         write_line("recovery", &format!("{} ms", self.recovery_time.as_millis()));
         for note in &self.recovery_notes {
@@ -133,7 +139,7 @@ impl StartupBanner {
             version = env!("CARGO_PKG_VERSION"), configuration, cluster,
             cluster_id = self.cluster_id.map(|id| id.to_string()), data = directory,
             disk = self.disk_requirement.as_deref(), listening:% = self.listen_address,
-            tls = self.tls.name(), boot = self.boot.0, incarnation:% = self.incarnation,
+            tls = self.tls.mode.name(), boot = self.boot.0, incarnation:% = self.incarnation,
             recovery_seconds = self.recovery_time.as_secs_f64(),
             recovery = self.recovery_notes.join("\n"), replay_entries = self.replay_entries,
             warnings = self.warnings.join("\n"));
@@ -159,7 +165,7 @@ mod tests {
             directory: Some(PathBuf::from("/var/lib/raft/1")),
             disk_requirement: Some("up to 5 times the data + 512 MiB".to_owned()),
             listen_address: "10.0.0.1:3111".parse().expect("the address is valid"),
-            tls: TlsMode::Off,
+            tls: TlsConfig::default(),
             recovery_notes: vec![
                 "8412 entries in 3 segments".to_owned(),
                 "51 bytes cut".to_owned(),
@@ -179,7 +185,7 @@ mod tests {
              \x20 data           /var/lib/raft/1\n\
              \x20 disk           up to 5 times the data + 512 MiB\n\
              \x20 listening on   10.0.0.1:3111\n\
-             \x20 security       no TLS: anyone who can reach this port can read and change all data\n\
+             \x20 security       no TLS: serves only loopback and the cluster's own hosts\n\
              \x20 start          4 of incarnation 0000000000000000000000000000beef\n\
              \x20 recovery       12 ms\n\
              \x20                8412 entries in 3 segments\n\
@@ -192,14 +198,17 @@ mod tests {
 
     #[test]
     fn banner_describes_tls_mode() {
-        for (tls, expected) in [
-            (TlsMode::Off, "no TLS: anyone who can reach this port"),
-            (TlsMode::Allow, "TLS is optional: anyone who can reach this port"),
-            (TlsMode::Prefer, "TLS is optional: anyone who can reach this port"),
-            (TlsMode::Require, "only TLS; clients need a certificate or a user's token"),
+        for (mode, serves_any_host, expected) in [
+            (TlsMode::Off, true, "no TLS: anyone who can reach this port"),
+            (TlsMode::Allow, true, "TLS is optional: anyone who can reach this port"),
+            (TlsMode::Prefer, true, "TLS is optional: anyone who can reach this port"),
+            (TlsMode::Prefer, false, "TLS is optional for loopback and the cluster's own hosts"),
+            (TlsMode::Require, true, "only TLS; clients need a certificate or a user's token"),
         ] {
+            let mut tls = TlsConfig::default();
+            (tls.mode, tls.serves_any_host) = (mode, Some(serves_any_host));
             let text = StartupBanner { tls, ..sample_banner() }.to_text();
-            assert!(text.contains(&format!("  security       {expected}")), "{tls:?}: {text}");
+            assert!(text.contains(&format!("  security       {expected}")), "{mode:?}: {text}");
         }
     }
 

@@ -159,16 +159,29 @@ pub(crate) fn resolve_address(
     if let Ok(host) = address.host.parse() {
         return Some(SocketAddr::new(host, address.port));
     }
-    let (address, deadline) = (address.clone(), Instant::now() + LOOKUP_TIMEOUT);
-    let thread_sender = report_sender.clone();
+    spawn_lookup(address.clone(), report_sender, move |ips| WorkerReport::Resolved(target, ips));
+    None
+}
+
+/// Looks up a host name. The result arrives as a [`WorkerReport::HostResolved`].
+pub(crate) fn look_up_host(name: &str, report_sender: &ReportSender) {
+    let (address, name) = (Address { host: name.to_owned(), port: 0 }, name.to_owned());
+    spawn_lookup(address, report_sender, move |ips| WorkerReport::HostResolved(name, ips));
+}
+
+fn spawn_lookup(
+    address: Address,
+    report_sender: &ReportSender,
+    to_report: impl FnOnce(io::Result<Vec<SocketAddr>>) -> WorkerReport + Clone + Send + 'static,
+) {
+    let deadline = Instant::now() + LOOKUP_TIMEOUT;
+    let (thread_sender, thread_report) = (report_sender.clone(), to_report.clone());
     let spawned = thread::Builder::new().name("raft-names".to_owned()).spawn(move || {
-        let addresses = raft_net::resolve(&address, deadline);
-        thread_sender.send(WorkerReport::Resolved(target, addresses));
+        thread_sender.send(thread_report(raft_net::resolve(&address, deadline)));
     });
     if let Err(error) = spawned {
-        report_sender.send(WorkerReport::Resolved(target, Err(error)));
+        report_sender.send(to_report(Err(error)));
     }
-    None
 }
 
 #[cfg(test)]

@@ -105,15 +105,20 @@ impl<I: Io> Server<I> {
         }
         for id in rejected_ids {
             let text = "this node now accepts only TLS connections with a certificate or a token";
-            self.send(id, |out| encode_goodbye(text, out));
-            // Write now, because only a limited number of closing connections may wait to flush.
-            if let Some(connection) = self.connections.get_mut(id) {
-                let _ = connection.write();
-            }
-            self.close_after_sending(id);
+            self.dismiss_client(id, text);
         }
         self.report_local_certificate();
         self.check_certificate_expiry();
+    }
+
+    /// Disconnects a client that the new settings don't admit, and tells it why.
+    pub(super) fn dismiss_client(&mut self, id: ConnectionId, reason: &str) {
+        self.send(id, |out| encode_goodbye(reason, out));
+        // Write now, because only a limited number of closing connections may wait to flush.
+        if let Some(connection) = self.connections.get_mut(id) {
+            let _ = connection.write();
+        }
+        self.close_after_sending(id);
     }
 
     /// Schedules a TLS retry if this outbound connection is plaintext although the mode prefers

@@ -14,9 +14,9 @@ use std::net::SocketAddr;
 use log::Level;
 use raft_model::events::CloseReason;
 use raft_model::{
-    AuditActor, AuditKind, AuditRecord, ClusterId, Epoch, HistoryId, LogId, MAX_MEMBERS, Member,
-    MemberInfo,
+    AuditActor, AuditKind, AuditRecord, ClusterId, HistoryId, MAX_MEMBERS, Member, MemberInfo,
 };
+use raft_ops::config::TlsMode;
 use raft_state::machine::custom::describe_machine;
 use raft_wire::cause_text::{format_inbound_rejection, format_outbound_rejection};
 use raft_wire::{
@@ -29,6 +29,7 @@ use super::parts::observed_addresses::{apply_observed_addresses, observed_addres
 use super::parts::phase::NodePhase;
 use super::parts::timers::TimerKind;
 use super::rejections::superseded_exit;
+use super::strangers::{anonymize, is_untrusted};
 use super::{Server, WRITE_STALL_TIMEOUT};
 use crate::connections::connection::{ConnectionId, ConnectionStage, DialTarget};
 use crate::connections::handshake::{HandshakeError, PeerRelation, reject};
@@ -66,7 +67,7 @@ impl<I: Io> Server<I> {
         let members = self.driver().map(|driver| driver.raft().configuration().1.members());
         let mut members = members.into_iter().flatten().filter_map(MemberInfo::identity);
         let expected = members.find(|member| Some(member.id) == target.node_id());
-        let tags = self.handshake_tags(ConnectionKind::Peer, expected);
+        let tags = self.handshake_tags(id, ConnectionKind::Peer, expected);
         self.send(id, |out| hello.encode_with_tags(&tags, out));
     }
 
@@ -102,6 +103,7 @@ impl<I: Io> Server<I> {
         hello: &Hello,
     ) -> Result<(PeerRelation, ClientIdentity), HandshakeError> {
         let identity = self.authenticator(id).authenticate_inbound(hello)?;
+        self.check_host(id, hello)?;
         self.check_revocation(id, hello.purpose)?;
         match hello.purpose {
             ConnectionKind::Peer => {
@@ -144,7 +146,7 @@ impl<I: Io> Server<I> {
         hello: &Hello,
     ) -> Result<(), ExitReason> {
         let mut result = self.check_hello(id, hello);
-        let mut tags = self.handshake_tags(hello.purpose, hello.party.member);
+        let mut tags = self.handshake_tags(id, hello.purpose, hello.party.member);
         if let (Err(rejection), ConnectionKind::Peer) = (&mut result, hello.purpose) {
             let member_state = self.handle_rejected_peer(id, &hello.party, rejection.code);
             if rejection.code.is_guard() {
@@ -160,15 +162,18 @@ impl<I: Io> Server<I> {
         let local_state = self.phase.local_state(self.is_stopping());
         let mut reply = self.handshaker.build_reply(hello, &local_state, result.as_ref().err());
         // An unauthenticated sender is not trusted, and learns nothing about this node.
-        let is_unauthenticated =
-            matches!(&result, Err(error) if error.code == HelloRejection::AUTHENTICATION);
+        let is_unauthenticated = matches!(&result, Err(error) if is_untrusted(error.code));
         if result.is_ok() {
             tags.observed_addresses = observed_addresses(&self.connections, &self.links);
         }
         if is_unauthenticated {
-            (reply.party.cluster, reply.party.member) = (None, None);
-            (reply.party.epoch, reply.party.last) = (Epoch::ZERO, LogId::ORIGIN);
-            tags = HelloTags::default();
+            // Two new nodes with the same raft.ini may both dial from addresses that it doesn't list.
+            let has_same_nodes = hello.party.nodes_hash == reply.party.nodes_hash;
+            let source_addresses = tags.source_addresses.filter(|_| has_same_nodes);
+            reply.party = anonymize(&reply.party);
+            tags = HelloTags { source_addresses, ..HelloTags::default() };
+        } else if hello.purpose == ConnectionKind::Peer {
+            self.record_peer_source(id, false);
         }
         self.send(id, |out| reply.encode_with_tags(&tags, out));
         match result {
@@ -185,7 +190,12 @@ impl<I: Io> Server<I> {
     }
 
     /// Returns the tags that accompany this node's [`PeerInfo`] in a hello or a hello reply.
-    fn handshake_tags(&mut self, kind: ConnectionKind, recipient: Option<Member>) -> HelloTags {
+    fn handshake_tags(
+        &mut self,
+        id: ConnectionId,
+        kind: ConnectionKind,
+        recipient: Option<Member>,
+    ) -> HelloTags {
         let state_machine = self.machine_type.name.map(str::to_owned);
         if kind != ConnectionKind::Peer {
             // An in-memory cluster is expected to bootstrap again, and its clients to keep using
@@ -200,6 +210,8 @@ impl<I: Io> Server<I> {
                 state_machine,
                 max_feature_level,
                 unsupported_file_system: self.settings.unsupported_file_system.map(|kind| kind.0),
+                serves_strangers: (self.tls.mode() != TlsMode::Require)
+                    .then(|| self.settings.ini.tls.serves_strangers()),
                 identity,
                 ..HelloTags::default()
             };
@@ -211,6 +223,7 @@ impl<I: Io> Server<I> {
             max_feature_level: self.settings.ini.max_feature_level,
             join_request: self.join_policy.join_request(&self.phase, self.settings.config()),
             identity: self.identity_tags(recipient),
+            source_addresses: self.announce_source(id),
             snapshot_window: Some(self.settings.config().cluster.max_inflight_bytes),
             ..HelloTags::default()
         }
@@ -287,6 +300,9 @@ impl<I: Io> Server<I> {
         self.notify_driver(DriverInput::ClientConnected(client));
         self.notify_driver(DriverInput::ClientFeatureLevel { client, level });
         self.notify_driver(DriverInput::ClientAuthenticated { client, identity, address });
+        if self.is_exposed(id) {
+            self.notify_driver(DriverInput::ClientExposed(client));
+        }
         self.report_certificates(id);
     }
 
@@ -312,9 +328,7 @@ impl<I: Io> Server<I> {
         if let Some(remote) = remote.filter(|_| rejection.code == HelloRejection::AUTHENTICATION) {
             self.report_failed_login(remote, &rejection.message);
         }
-        if let Some(node) = node
-            && rejection.code != HelloRejection::AUTHENTICATION
-        {
+        if let Some(node) = node.filter(|_| !is_untrusted(rejection.code)) {
             self.record_link_failure(Some(node), failure_kind(rejection.code), &rejection.message);
         }
         self.close_after_sending(id);
@@ -327,12 +341,16 @@ impl<I: Io> Server<I> {
         target: DialTarget,
         reply: &HelloReply,
     ) -> Result<(), ExitReason> {
-        self.dialer.on_reply(target, id);
+        // The peer may know this host's other address.
+        if !matches!(reply.verdict, HelloResult::Refused { code: HelloRejection::STRANGER, .. }) {
+            self.dialer.on_reply(target, id);
+        }
         // Believe nothing that the holder of a revoked certificate says, not even a rejection.
         if let Err(rejection) = self.check_revocation(id, ConnectionKind::Peer) {
             self.close_rejected_outbound(id, target, &rejection);
             return Ok(());
         }
+        self.record_peer_source(id, true);
         if self.stop_awaiting_non_member(target)
             && self.shares_history(id, &reply.party)
             && self.authenticator(id).authenticate_outbound(reply.party.member).is_ok()

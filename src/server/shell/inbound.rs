@@ -212,12 +212,15 @@ impl<I: Io> Server<I> {
                     Ok(None) => return Ok(true),
                     Err(error) => error.into(),
                 },
+                ConnectionStage::Accepted if connection.waiting_hello.is_some() => {
+                    return Ok(false);
+                }
                 ConnectionStage::Accepted => match connection.reader.read_hello() {
                     Ok(Some(hello)) => {
                         trace_handshake(&self.logger, connection, || {
                             MessageSummary::from_hello(&hello)
                         });
-                        self.handle_hello(id, &hello)?;
+                        self.on_hello(id, hello)?;
                         continue;
                     }
                     Ok(None) => return Ok(true),

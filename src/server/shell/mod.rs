@@ -32,9 +32,12 @@ mod revocations;
 mod rollback_protection;
 mod serving;
 mod shutdown;
+mod strangers;
 mod teardown;
 
+use std::collections::BTreeSet;
 use std::mem;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -50,6 +53,7 @@ use self::parts::clock_monitor::ClockMonitor;
 use self::parts::connection_table::{ConnectionTable, MAX_CLOSING_CONNECTIONS};
 use self::parts::join_policy::JoinPolicy;
 use self::parts::listener::{ListenerState, MAX_PENDING_HANDSHAKES};
+use self::parts::own_hosts::OwnHosts;
 use self::parts::packet_loss::LossDetector;
 use self::parts::phase::{BootstrappingState, NodePhase};
 use self::parts::priority::LeaderPriority;
@@ -105,6 +109,9 @@ pub struct Server<I: Io> {
     loss_detector: LossDetector,
     handshaker: Handshaker,
     tls: TlsState,
+    own_hosts: OwnHosts,
+    /// Some of the hosts that were served only because the node is open to all.
+    served_strangers: BTreeSet<IpAddr>,
     /// The committed configuration that the certificates of clients were last checked against.
     certificates_checked_index: Index,
     /// When the node started shutting down.
@@ -165,6 +172,8 @@ impl<I: Io> Server<I> {
             loss_detector: LossDetector::default(),
             handshaker,
             tls: TlsState::disabled(),
+            own_hosts: OwnHosts::default(),
+            served_strangers: BTreeSet::new(),
             certificates_checked_index: Index::ZERO,
             stopping_since: None,
         };
@@ -362,6 +371,7 @@ impl<I: Io> Server<I> {
                 self.notify_driver(DriverInput::SnapshotJobDone(report))
             }
             WorkerReport::Resolved(target, resolved) => self.on_resolved(target, resolved),
+            WorkerReport::HostResolved(name, result) => self.on_host_resolved(&name, result)?,
         }
         Ok(())
     }
@@ -381,6 +391,8 @@ impl<I: Io> Server<I> {
                 TimerKind::Probe(id) => {
                     self.close(id, "the node is silent, and another process claims its id")
                 }
+                TimerKind::HostLookup(id) => self.handle_waiting_hello(id)?,
+                TimerKind::SourceCheck => self.check_announced_sources(),
                 TimerKind::CommitWrite => self.write_commit_index(),
                 TimerKind::CommitSync => self.sync_commit_index(),
                 TimerKind::AcceptRetry => self.listener.set_ready(true),

@@ -30,6 +30,10 @@ impl<I: Io> Server<I> {
             self.logger.log(LogEvent::NotReloaded, &text);
             return false;
         }
+        if let Err(text) = self.check_served_strangers(&new.ini.tls) {
+            self.logger.log(LogEvent::NotReloaded, &text);
+            return false;
+        }
         let old = self.settings.clone();
         let detail = self.settings.ini.reload(new.ini, self.local_id);
         self.settings.fd_warning = new.fd_warning;
@@ -47,6 +51,7 @@ impl<I: Io> Server<I> {
         self.warn_of_fd_limit();
         self.propagate_settings(&old);
         self.set_credentials(credentials);
+        self.close_strangers();
         self.set_certificate_load_error(None);
         true
     }

@@ -7,7 +7,7 @@ use raft_model::{ByteReader, CertificateId, DecodeError, SnapshotId};
 
 use super::{HelloTags, JoinRequest, PeerInfo, put_optional_cluster, read_optional_cluster};
 use crate::snapshot::SNAPSHOT_ID_BYTES;
-use crate::{ObservedAddress, fields};
+use crate::{ObservedAddress, SourceAddresses, fields};
 
 /// Tags the snapshot that the sender is restoring.
 const TAG_RESTORE_SNAPSHOT: u16 = 1;
@@ -41,6 +41,12 @@ const TAG_UNSUPPORTED_FILE_SYSTEM: u16 = 18;
 
 /// Tags the certificate of the user on whose behalf the sender acts.
 const TAG_USER_CERTIFICATE: u16 = 19;
+
+/// Tags whether the sender serves every host without TLS.
+const TAG_SERVES_STRANGERS: u16 = 20;
+
+/// Tags the addresses from which the sender's host reaches the receiver.
+const TAG_SOURCE_ADDRESSES: u16 = 22;
 
 /// Appends the tagged fields that end both handshake messages.
 pub(super) fn put_tagged_fields(peer_info: &PeerInfo, tags: &HelloTags, out: &mut BytesMut) {
@@ -103,6 +109,16 @@ pub(super) fn put_tagged_fields(peer_info: &PeerInfo, tags: &HelloTags, out: &mu
         out.put_u16_le(CertificateId::BYTES as u16);
         certificate.encode(out);
     }
+    if let Some(serves_strangers) = tags.serves_strangers {
+        out.put_u16_le(TAG_SERVES_STRANGERS);
+        out.put_u16_le(1);
+        out.put_u8(serves_strangers.into());
+    }
+    if let Some(sources) = tags.source_addresses {
+        out.put_u16_le(TAG_SOURCE_ADDRESSES);
+        out.put_u16_le(SourceAddresses::BYTES as u16);
+        sources.encode(out);
+    }
 }
 
 /// Reads the tagged fields. The snapshot being restored is stored in `peer_info`, and the other
@@ -148,6 +164,12 @@ pub(super) fn read_tagged_fields(
             }
             TAG_USER_CERTIFICATE => {
                 tags.user_certificate = Some(CertificateId::decode(&mut value_reader)?)
+            }
+            TAG_SERVES_STRANGERS => {
+                tags.serves_strangers = Some(value_reader.bool("serves strangers")?)
+            }
+            TAG_SOURCE_ADDRESSES => {
+                tags.source_addresses = Some(SourceAddresses::decode(&mut value_reader)?)
             }
             _ => return tags.identity.decode_field(tag, value_reader),
         }

@@ -507,8 +507,8 @@ fn http_address_needs_a_separate_port() {
 
 #[test]
 fn tls_keys_need_a_mode() {
-    let advice = "has no effect without a Mode in [Tls]; set Mode = require to use TLS, or Mode = \
-                  off to stay without it";
+    let advice = "has no effect without a Mode in [Tls]; set Mode = require to use TLS, or remove \
+                  the key";
     assert_single_error("[Tls]\nCertificate = a.pem", 15, &format!("Certificate {advice}"));
     assert_single_error("[Tls]\nDirectory = tls", 13, &format!("Directory {advice}"));
     let (text, no_flags) = (three_node_ini(""), Overrides::default());

@@ -314,6 +314,24 @@ fn reload_takes_the_reloadable_keys_and_reports_changes_of_the_others() {
 }
 
 #[test]
+fn strangers_are_served_only_if_that_is_written_out() {
+    for (keys, is_open) in [
+        ("", false),
+        ("Mode = off", true),
+        ("Mode = off\nPlaintextHosts = cluster", false),
+        ("Mode = allow", false),
+        ("Mode = prefer", false),
+        ("Mode = prefer\nPlaintextHosts = Any", true),
+        ("Mode = require\nPlaintextHosts = any", false),
+    ] {
+        let loaded = load(&format!("{SHIPPED_INI}[Tls]\n{keys}")).unwrap();
+        assert_eq!(loaded.tls().serves_strangers(), is_open, "{keys}");
+        assert_eq!(load(&loaded.effective()).unwrap().tls(), loaded.tls(), "{keys}");
+    }
+    assert!(load(&format!("{SHIPPED_INI}[Tls]\nMode = off\nPlaintextHosts = own")).is_err());
+}
+
+#[test]
 fn min_log_size_is_explicit_even_with_its_default_value() {
     for (section, is_explicit) in [("", false), ("[Snapshot]\nMinLogSize = 64MiB", true)] {
         let loaded = load(&format!("{SHIPPED_INI}{section}")).unwrap();

@@ -26,6 +26,8 @@ pub enum Denial {
     ForeignSession,
     /// The client tried to enable permissions as `user`, but isn't authenticated as that user.
     UnverifiedUser { user: String },
+    /// The client tried to enable permissions without TLS, in a cluster that isn't all on its host.
+    EnablingWithoutTls,
     /// The executor denied part of the request, and has already reported that in the response.
     Partial { reason: &'static str },
 }
@@ -63,6 +65,12 @@ impl Denial {
                 "the client hasn't shown that it is user {user}; nothing was changed: connect with \
                  the token or certificate of this user, which proves that it works"
             ),
+            Denial::EnablingWithoutTls => {
+                "permissions need TLS, unless the client and all nodes are \
+                 on one host; nothing was changed: set up TLS first (see `raft-ctl tls --help`), \
+                 and connect with it"
+                    .to_owned()
+            }
             Denial::Partial { reason } => (*reason).to_owned(),
         }
     }
@@ -79,7 +87,7 @@ impl fmt::Display for Denial {
                 write!(f, "{UNKNOWN_USER} may not {action}; nothing was done: {advice}")
             }
             Denial::ForeignSession => f.write_str(FOREIGN_SESSION),
-            Denial::UnverifiedUser { .. } | Denial::Partial { .. } => {
+            Denial::UnverifiedUser { .. } | Denial::EnablingWithoutTls | Denial::Partial { .. } => {
                 write!(f, "{PERMISSION_DENIED}{}", self.audit_reason())
             }
         }

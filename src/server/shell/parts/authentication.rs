@@ -85,6 +85,12 @@ impl Authenticator<'_> {
         }
     }
 
+    /// Whether the sender has shown a certificate, or a known token over TLS.
+    pub(crate) fn has_credential(&self, hello: &Hello) -> bool {
+        let Some(Transport::Tls(session)) = self.transport else { return false };
+        session.peer().is_some() || self.client_token(hello).is_some_and(|(_, is_known)| is_known)
+    }
+
     /// Returns the token in a client's hello, and whether it belongs to a known user. A lagging
     /// node may not know a new token yet, so an unknown token is no reason to reject the client:
     /// each request is authorized when it is executed.

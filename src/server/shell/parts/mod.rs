@@ -10,6 +10,7 @@ pub(super) mod connection_table;
 pub(super) mod join_policy;
 pub(super) mod listener;
 pub(super) mod observed_addresses;
+pub(super) mod own_hosts;
 pub(super) mod packet_loss;
 pub(super) mod phase;
 pub(super) mod priority;

@@ -15,6 +15,10 @@ pub(crate) enum TimerKind {
     TlsUpgrade(ConnectionId),
     /// The deadline for a member to respond to a liveness probe.
     Probe(ConnectionId),
+    /// The deadline for the lookups for which a hello waits.
+    HostLookup(ConnectionId),
+    /// Checks whether the host's source addresses have changed.
+    SourceCheck,
     /// Writes the commit index.
     CommitWrite,
     /// Syncs the commit index.

@@ -268,7 +268,7 @@ impl TlsState {
 
 /// Returns whether a client may stay connected when TLS is required. New clients must meet the same
 /// condition.
-fn is_authenticated<S>(phase: &NodePhase, client: &Connection<S>) -> bool {
+pub(crate) fn is_authenticated<S>(phase: &NodePhase, client: &Connection<S>) -> bool {
     match (&client.transport, client.identity.authenticated()) {
         (Transport::Tls(_), ClientIdentity::Token(token)) if phase.is_known_token(token) => true,
         (transport, _) => transport.has_peer_certificate(),

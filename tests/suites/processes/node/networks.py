@@ -1,14 +1,15 @@
-"""Runs a cluster on a network with a fault. It needs root.
+"""Runs a cluster on a network with a fault or a stranger. It needs root.
 
-    python3 tests/suites/processes/node/networks.py target/debug SCENARIO
+    python3 tests/suites/processes/node/networks.py target/debug SCENARIO [OLD_PROGRAMS]
 
-Each node has a network namespace, and the clients and name servers share another. They reach no
-other host, and leave no process behind.
+Each node has a network namespace, and the clients and name servers share another, which is a
+stranger's host to the nodes. They reach no other host, and leave no process behind.
 """
 
 import json
 import os
 import select
+import signal
 import socket
 import struct
 import subprocess
@@ -16,6 +17,7 @@ import sys
 import tempfile
 import threading
 import time
+import zlib
 from collections.abc import Callable
 from pathlib import Path
 
@@ -23,6 +25,8 @@ DEADLINE_SECONDS = 60
 NODES = [1, 2, 3]
 PORT = 3111
 NAME_SERVER, DEAD_NAME_SERVER = "10.0.0.100", "10.0.0.101"
+STRANGER = NAME_SERVER
+STRANGER_VERDICT = 26
 
 processes: list[subprocess.Popen[bytes]] = []
 
@@ -95,12 +99,17 @@ def start(name: str, command: str) -> None:
         processes.append(subprocess.Popen(command.split(), stdout=log, stderr=log))
 
 
-def start_nodes() -> None:
+def start_node(node: int, options: str = "", program: str = "raft") -> None:
+    start(f"node{node}", f"ip netns exec host{node} {program} -n {node} {options}")
+
+
+def start_nodes(options: str = "--set Tls.Mode=off") -> None:
+    """By default, the nodes serve the clients' host."""
     while processes:
         processes[-1].kill()
         processes.pop().wait()
     for node in NODES:
-        start(f"node{node}", f"ip netns exec host{node} raft -n {node}")
+        start_node(node, options)
 
 
 def ctl(arguments: str, host: int | None = None) -> subprocess.CompletedProcess[str]:
@@ -109,8 +118,8 @@ def ctl(arguments: str, host: int | None = None) -> subprocess.CompletedProcess[
     return subprocess.run(command, capture_output=True, text=True, check=False)
 
 
-def wait_for_write(options: str = "") -> None:
-    wait_until("a write", lambda: ctl(f"{options} put k v").returncode == 0)
+def wait_for_write(options: str = "", host: int | None = None) -> None:
+    wait_until("a write", lambda: ctl(f"{options} put k v", host).returncode == 0)
 
 
 def gate_accepts_write() -> bool:
@@ -177,19 +186,23 @@ def two_addresses() -> None:
                 rule = f"to {source.format(peer)} ipproto tcp sport {PORT} blackhole"
                 sh(f"ip -n host{node} rule {action} {rule}")
 
+    def wait_for_write_on_leader() -> None:
+        """The firewall may keep raft-ctl from the other hosts."""
+        wait_until("a write", lambda: any(ctl(f"-n {n} put k v", n).returncode == 0 for n in NODES))
+
     set_firewall("add", "10.0.0.1{}")
     for host, extra in ("10.0.0.{}", ""), ("node{}.test", "Listen = 0.0.0.0"):
         write_config(host, extra)
-        start_nodes()
-        wait_for_write()
+        start_nodes("")
+        wait_for_write_on_leader()
 
     set_firewall("add", "10.0.0.{}")
     write_config("10.0.0.{}")
-    start_nodes()
-    wait_until("the reason", lambda: "no TCP connection" in ctl("-t 1s put k v").stderr)
-    # Now only the kernel's choice works.
+    start_nodes("")
+    wait_until("the reason", lambda: "no TCP connection" in ctl("-n 1 -t 1s put k v", 1).stderr)
+    # Now only the kernel's choice works, which raft.ini doesn't list.
     set_firewall("delete", "10.0.0.1{}")
-    wait_for_write()
+    wait_for_write(host=1)
 
 
 def nat() -> None:
@@ -330,23 +343,206 @@ def saturated_links() -> None:
     assert "leader_ready" in events and "packet_loss" not in events, events
 
 
+def wait_for_log(node: int, text: str, count: int = 1) -> None:
+    log = Path(f"node{node}.log")
+    wait_until(f"{text!r} in {log}", lambda: log.read_text().count(text) >= count)
+
+
+def wait_until_served(host: int | None, nodes: list[int] = NODES, options: str = "") -> None:
+    """Waits until each of `nodes` serves a read from `host`."""
+    pending = list(nodes)
+    while pending:
+        read = f"{options} -n {pending.pop()} get k"
+        wait_until(f"`{read}` on host {host}", lambda: ctl(read, host).stdout == "v\n")
+
+
+def expect_rejection(*texts: str, host: int | None = None, options: str = "") -> None:
+    result = ctl(f"-t {DEADLINE_SECONDS}s {options} put k stranger", host)
+    message = " ".join(result.stderr.split())
+    assert result.returncode and all(text in message for text in texts), result
+
+
+def say_hello(role: int, cluster: int) -> tuple[int, bytes]:
+    """Greets node 1 as a client (2) or as node 9 (1). Returns the verdict and the whole response."""
+    node = 9 if role == 1 else 0
+    body = struct.pack("<4I16s8xHQ", 1, 1, 0, 99, cluster.to_bytes(16, "little"), node, node)
+    body += struct.pack("<66xB8x", role) + b"\4raft" + bytes(4)
+    header = b"\xf7RAFT\r\nH" + struct.pack("<I", 16 + len(body))
+    with socket.create_connection(("10.0.0.1", PORT), DEADLINE_SECONDS) as connection:
+        connection.sendall(header + struct.pack("<I", zlib.crc32(header + body)) + body)
+        with connection.makefile("rb") as stream:
+            response = stream.read(16)
+            response += stream.read(struct.unpack_from("<I", response, 8)[0] - 16)
+    address_at = 142 + response[141]
+    return struct.unpack_from("<H", response, address_at + 1 + response[address_at])[0], response
+
+
+def strangers() -> None:
+    NODES.extend([4, 5])
+    create_hosts("10.0.0.{}")
+    del NODES[4:]
+    write_config("10.0.0.{}", file="four.ini")
+    del NODES[3:]
+    write_config("10.0.0.{}")
+    start_nodes("")
+    wait_for_write(host=1)
+    wait_for_log(1, "no TLS: serves only loopback and the cluster's own hosts")
+    assert "serve only loopback and the cluster's own hosts" in ctl("status", 2).stdout
+    expect_rejection(f"{STRANGER} isn't one of them", "set up TLS", "Mode = off")
+    for options in "", "--dry-run":
+        assert "permissions need TLS" in ctl(f"{options} user enable admin", 1).stderr
+
+    wait_until_served(1)
+    status = json.loads(ctl("status --json", 1).stdout)
+    cluster = int(status["cluster"], 16)
+    for role, named in (2, 0), (2, cluster), (1, 0), (1, cluster ^ 1):
+        verdict, response = say_hello(role, named)
+        assert verdict == STRANGER_VERDICT, response
+        # All that describes the node is empty, and no tagged field follows the text.
+        assert not any(response[32:114] + response[133:143]), response
+        assert len(response) == 163 + struct.unpack_from("<H", response, 161)[0], response
+    assert say_hello(1, cluster)[0] != STRANGER_VERDICT
+
+    # The members' raft.ini never lists the new hosts.
+    start_node(4, "-c four.ini --join")
+    wait_for_log(1, "10.0.0.4 isn't one of them")
+    added = ctl("members add 10.0.0.4:3111", 1)
+    assert added.returncode == 0, added
+    wait_until_served(4, [1, 2, 3, 4], "-c four.ini")
+    processes[2].kill()
+    start("node5", "ip netns exec host5 raft -n 3 -c four.ini --join --host 10.0.0.5")
+    expect_rejection("10.0.0.5 isn't one of them", host=5)
+    replaced = ctl("members replace 3 10.0.0.5:3111", 4)
+    assert replaced.returncode == 0, replaced
+    wait_until_served(5, [1, 2, 4], "-c four.ini")
+
+
+def own_hosts() -> None:
+    """Clients connect from another address than their host's node has in raft.ini."""
+    create_hosts("10.0.0.1{}", "10.0.0.{}")
+    NameServer()
+    sh("ip address add fd00::100/64 dev switch nodad")
+    for node in NODES:
+        sh(f"""ip -n host{node} address add fd00::{node}/64 dev eth0 nodad preferred_lft 0
+            ip -n host{node} address add fd00::1{node}/64 dev eth0 nodad""")
+    for host, extra, stranger in (
+        ("node{}.test", "Listen = ::", STRANGER),
+        ("fd00::{}", "", "fd00::100"),
+    ):
+        write_config(host, extra)
+        start_nodes("")
+        wait_for_write(host=1)
+        for node in NODES:
+            wait_until_served(node)
+        expect_rejection(f" {stranger} isn't one of them")
+    # This is how a temporary address is replaced.
+    sh("""ip -n host1 address add fd00::21/64 dev eth0 nodad
+        ip -n host1 address change fd00::11/64 dev eth0 nodad preferred_lft 0""")
+    wait_until_served(1)
+
+
+def reload_with_tls(settings: str, event: str = " reloaded") -> None:
+    counts = [Path(f"node{node}.log").read_text().count(event) for node in NODES]
+    config = Path("raft.ini").read_text().split("[Tls]")[0]
+    Path("raft.ini").write_text(f"{config}[Tls]\n{settings}\n")
+    for process in processes:
+        process.send_signal(signal.SIGHUP)
+    for node, count in zip(NODES, counts, strict=True):
+        wait_for_log(node, event, count + 1)
+
+
+def switch_to_tls() -> None:
+    create_hosts("10.0.0.{}")
+    write_config("10.0.0.{}")
+    sh("cp raft.ini plain.ini; raft-ctl tls init; cp tls/ca.pem .")
+    plain, tls = "-c plain.ini", "-c plain.ini --ca tls/ca.pem --cert tls/client.pem"
+    start_nodes("")
+    wait_for_write(host=1)
+    for mode in "allow", "prefer":
+        reload_with_tls(f"Mode = {mode}")
+        wait_for_write(tls)
+        wait_for_write(plain, host=2)
+        for options in plain, f"{plain} --ca ca.pem":
+            expect_rejection(f"{STRANGER} isn't one", "PlaintextHosts = any", options=options)
+
+    reload_with_tls("Mode = off")
+    wait_until_served(None)
+    assert "anyone who can reach the nodes" in ctl("status").stdout
+    reload_with_tls("Mode = allow", f"has also served {STRANGER}. Set PlaintextHosts")
+    reload_with_tls("Mode = allow\nPlaintextHosts = any")
+    wait_until_served(None)
+    assert "TLS is optional: anyone" in ctl(f"{tls} status").stdout
+    with Path("watch.log").open("w") as log:
+        watch = subprocess.Popen(["raft-ctl", "watch", "k"], stdout=log, stderr=log)
+
+    def sees_write() -> bool:
+        ctl("put k seen")
+        return "seen" in Path("watch.log").read_text()
+
+    wait_until("the watch", sees_write)
+    reload_with_tls("Mode = allow")
+    wait_for_write(tls)
+    expect_rejection(f"{STRANGER} isn't one")
+    connections = ["ss", "-Htn", "state", "established"]
+    wait_until("the watch to be cut off", lambda: not subprocess.check_output(connections))
+    watch.kill()
+    for command in "role set root --admin", "user add admin --role root", "user enable admin":
+        result = ctl(f"{tls} {command}")
+        assert result.returncode == 0, result
+
+
+def upgrade() -> None:
+    old = os.environ["OLD_PROGRAMS"]
+    create_hosts("10.0.0.{}")
+    write_config("10.0.0.{}")
+
+    def check_config() -> str:
+        command = ["raft", "--check-config"]
+        return subprocess.run(command, capture_output=True, text=True, check=True).stderr
+
+    def wait_for_old_client() -> None:
+        command = [f"{old}/raft-ctl", "put", "k", "v"]
+        wait_until("a write", lambda: subprocess.run(command, check=False).returncode == 0)
+
+    for node in NODES:
+        start_node(node, program=f"{old}/raft")
+    wait_for_old_client()
+    assert "write Mode = off in [Tls]" in check_config()
+    reload_with_tls("Mode = off")
+    assert not check_config()
+    for node in NODES:
+        processes[0].terminate()
+        processes.pop(0).wait()
+        start_node(node)
+        wait_for_old_client()
+        wait_until_served(None)
+        assert "anyone who can reach the nodes" in ctl("status").stdout
+    reload_with_tls("")
+    wait_for_write(host=1)
+    rejected = subprocess.run([f"{old}/raft-ctl", "get", "k"], capture_output=True, check=False)
+    assert rejected.returncode and b"Mode = off" in b" ".join(rejected.stderr.split()), rejected
+
+
 SCENARIOS = {
     scenario.__name__: scenario
     for scenario in (
         *(slow_dns, dns_down, two_addresses, nat),
         *(lossy_host, five_nodes, cut_link, saturated_links),
+        *(strangers, own_hosts, switch_to_tls, upgrade),
     )
 }
 
 
 def main() -> None:
-    if len(sys.argv) != 3 or sys.argv[2] not in SCENARIOS:
+    if len(sys.argv) not in (3, 4) or sys.argv[2] not in SCENARIOS:
         sys.exit(__doc__)
     programs, scenario = os.path.abspath(sys.argv[1]), sys.argv[2]
     # Process 1 of the new namespaces runs the scenario.
     inner = f"import runpy; runpy.run_path({os.path.abspath(__file__)!r})[{scenario!r}]()"
     command = ["unshare", "--net", "--pid", "--mount-proc", "--kill-child", sys.executable]
     variables = {"PATH": f"{programs}:{os.environ['PATH']}"}
+    if sys.argv[3:]:
+        variables["OLD_PROGRAMS"] = os.path.abspath(sys.argv[3])
     with tempfile.TemporaryDirectory() as home:
         result = subprocess.run([*command, "-c", inner], cwd=home, env=variables, check=False)
         if result.returncode != 0:

@@ -1,14 +1,20 @@
-//! Runs the scenarios of `networks.py`: failing DNS, hosts with two addresses, NAT, and bad links.
+//! Runs the scenarios of `networks.py`: failing DNS, hosts with two addresses, NAT, bad links, and
+//! a stranger's host.
 
 use std::path::Path;
 
-use raft_test_cluster::harness::{binary_path, isolated_command, repo_path, run};
+use raft_test_cluster::harness::{PreviousRelease, binary_path, isolated_command, repo_path, run};
 
 fn run_script(name: &str) {
+    run_script_with(name, None);
+}
+
+fn run_script_with(name: &str, old_programs: Option<&Path>) {
     let gate_binary = binary_path("raft-gate");
     let mut script = isolated_command(Path::new("python3"));
     script.arg(repo_path("tests/suites/processes/node/networks.py"));
-    let output = run(script.arg(gate_binary.parent().expect("the path has a parent")).arg(name));
+    script.arg(gate_binary.parent().expect("the path has a parent")).arg(name);
+    let output = run(script.args(old_programs));
     assert_eq!(output.code, 0, "{}", output.combined());
 }
 
@@ -58,4 +64,28 @@ fn link_that_is_down_is_named_on_every_host() {
 #[ignore = "needs root, python3 and --full"]
 fn saturated_links_are_not_reported_as_lossy() {
     run_script("saturated_links");
+}
+
+#[test]
+#[ignore = "needs root and python3"]
+fn plain_cluster_admits_new_members_but_no_stranger() {
+    run_script("strangers");
+}
+
+#[test]
+#[ignore = "needs root and python3"]
+fn own_hosts_are_served_with_names_several_addresses_and_ipv6() {
+    run_script("own_hosts");
+}
+
+#[test]
+#[ignore = "needs root and python3"]
+fn switch_to_tls_neither_admits_nor_locks_out_strangers_unasked() {
+    run_script("switch_to_tls");
+}
+
+#[test]
+#[ignore = "needs root, python3 and the git history"]
+fn upgrade_keeps_other_hosts_served_if_mode_off_is_written_out() {
+    run_script_with("upgrade", PreviousRelease::built().raft_binary().parent());
 }

@@ -43,7 +43,8 @@ pub enum UserCommand {
     /// Enable permissions: users may do only what their roles permit
     ///
     /// You must be connected as the user NAME, with a role that has `admin`. This proves that you
-    /// will still be able to manage users and roles afterwards.
+    /// will still be able to manage users and roles afterwards. The connection must use TLS, unless
+    /// this command and all nodes run on one host.
     Enable {
         /// Name of the user
         #[arg(value_name = "NAME")]

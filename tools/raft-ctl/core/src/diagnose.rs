@@ -28,6 +28,8 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The hint for authentication errors.
 const AUTH_HINT: &str = "see --ca, --cert and --token-file, and [Tls] in raft.ini";
 
+const STRANGER_HINT: &str = "run this on one of the cluster's hosts, or use TLS";
+
 /// The hint for nodes that may be running, but whose host names couldn't be resolved.
 pub const DNS_HINT: &str = "check the host names, the name servers in /etc/resolv.conf, and that the nodes are running; if DNS is slow, raise --timeout";
 
@@ -136,6 +138,8 @@ pub fn unreachable_hint<'a>(errors: impl Iterator<Item = &'a ClientError>) -> &'
     };
     if has_rejection(HelloRejection::AUTHENTICATION) {
         AUTH_HINT
+    } else if has_rejection(HelloRejection::STRANGER) {
+        STRANGER_HINT
     } else if has_rejection(HelloRejection::WRONG_NAME) {
         NAME_HINT
     } else if has_rejection(HelloRejection::TOO_MANY) {
@@ -456,6 +460,8 @@ fn handshake_error(code: HelloRejection, text: &str) -> CliError {
         }
         HelloRejection::AUTHENTICATION => CliError::new(ErrorCode::Authentication, text)
             .hint(format!("{AUTH_HINT}; nothing was written")),
+        HelloRejection::STRANGER => CliError::new(ErrorCode::Authentication, text)
+            .hint(format!("{STRANGER_HINT}; nothing was written")),
         HelloRejection::TOO_MANY => CliError::new(ErrorCode::Busy, text)
             .hint(format!("{CONNECTION_LIMIT_HINT}; nothing was written")),
         HelloRejection::STOPPING => CliError::new(ErrorCode::Stopping, text).hint(RETRY_HINT),

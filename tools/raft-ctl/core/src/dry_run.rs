@@ -47,7 +47,10 @@ fn is_access_denied(error: &ClientError) -> bool {
     error.is_permission_denied()
         || matches!(
             rejection.reason,
-            RejectionReason::Door { code: HelloRejection::AUTHENTICATION, .. }
+            RejectionReason::Door {
+                code: HelloRejection::AUTHENTICATION | HelloRejection::STRANGER,
+                ..
+            }
         )
 }
 

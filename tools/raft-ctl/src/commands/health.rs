@@ -70,10 +70,6 @@ struct HealthJson<'a> {
     archive_age_seconds: Option<Seconds>,
 }
 
-/// Printed if nodes accept connections without TLS. It isn't a health issue, because it may be
-/// intentional.
-const NO_TLS_REMINDER: &str = "no TLS: anyone who can reach the nodes can read and change all data";
-
 pub(crate) fn run(
     args: &HealthArgs,
     context: &Context,
@@ -120,9 +116,27 @@ pub(crate) fn run(
     Ok(if is_healthy { Exit::Success } else { Exit::NegativeResult })
 }
 
-/// Whether all responding nodes used TLS. A node that responded without TLS accepts any client.
+/// Whether all responding nodes used TLS.
 pub(super) fn uses_tls(cluster: &ClusterStatus) -> bool {
     cluster.nodes.iter().all(|node| node.status().is_none() || node.certificate.is_some())
+}
+
+/// Says whom the nodes serve without TLS, if this command had none or if that is anyone.
+fn plaintext_reminder(cluster: &ClusterStatus) -> Option<&'static str> {
+    // A node that doesn't say either requires TLS, or serves anyone.
+    let is_open =
+        |node: &QueriedNode| node.info.serves_strangers.unwrap_or(node.certificate.is_none());
+    let is_any_open = cluster.nodes.iter().filter(|node| node.status().is_some()).any(is_open);
+    match (uses_tls(cluster), is_any_open) {
+        (true, false) => None,
+        (true, true) => {
+            Some("TLS is optional: anyone who can reach the nodes can read and change all data")
+        }
+        (false, false) => Some("no TLS: the nodes serve only loopback and the cluster's own hosts"),
+        (false, true) => {
+            Some("no TLS: anyone who can reach the nodes can read and change all data")
+        }
+    }
 }
 
 /// Prints reminders about settings that are easily forgotten. They may be intentional, so they
@@ -161,8 +175,8 @@ pub(super) fn print_reminders(
             out.print_wrapped(&styled(WARNING_STYLE, format!("{}: {warning}", node.name())), 0)?;
         }
     }
-    if !uses_tls(cluster) {
-        out.print_wrapped(&styled(DIM, NO_TLS_REMINDER), 0)?;
+    if let Some(reminder) = plaintext_reminder(cluster) {
+        out.print_wrapped(&styled(DIM, reminder), 0)?;
     }
     Ok(())
 }

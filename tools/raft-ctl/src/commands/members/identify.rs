@@ -93,8 +93,12 @@ fn is_unreachable(error: &ClientError) -> bool {
 
 /// Whether the node rejected our token or certificate, or we rejected the node's certificate.
 fn is_unauthenticated(error: &ClientError) -> bool {
+    is_rejected_as(error, HelloRejection::AUTHENTICATION)
+}
+
+fn is_rejected_as(error: &ClientError, expected: HelloRejection) -> bool {
     let ClientError::Refused(rejection) = error else { return false };
-    matches!(rejection.reason, RejectionReason::Door { code: HelloRejection::AUTHENTICATION, .. })
+    matches!(rejection.reason, RejectionReason::Door { code, .. } if code == expected)
 }
 
 /// Builds the error for when no address returned a status.
@@ -115,6 +119,9 @@ fn no_response_error(
             "compare [Tls] and its files on both hosts. A token is enough only for a node of this \
              version that waits with --join; otherwise use an admin's certificate (--cert); \
              nothing was changed"
+        } else if is_rejected_as(client_error, HelloRejection::STRANGER) {
+            "list all nodes in raft.ini on all hosts, and send the nodes SIGHUP, so that they know \
+             each other's hosts; nothing was changed"
         } else {
             "see its log for details; nothing was changed"
         };

@@ -115,11 +115,13 @@ fn print_next_steps(pki: &ClusterPki, out: &mut Output) -> Result<(), CliError> 
         TlsMode::Off => {
             out.print_line(styled(BOLD, "\nThen add to raft.ini, and start the nodes:"))?;
             out.print_line("  [Tls]\n  Mode = require")?;
-            out.print_wrapped(
-                "A running cluster can switch in steps, without downtime: Mode = allow on all \
-                 nodes, then prefer, then require.",
-                0,
-            )
+            let mut text = "A running cluster can switch in steps, without downtime: Mode = allow \
+                            on all nodes, then prefer, then require."
+                .to_owned();
+            if pki.settings.serves_strangers() {
+                text += " Add PlaintextHosts = any meanwhile if clients connect from other hosts.";
+            }
+            out.print_wrapped(&text, 0)
         }
         _ => out.print_line(styled(BOLD, "\nThen start the nodes.")),
     }

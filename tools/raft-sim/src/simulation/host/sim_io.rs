@@ -184,6 +184,11 @@ impl Io for SimIo {
         Some(SocketAddr::new(host, address.port))
     }
 
+    /// The simulator has no TLS, so all its clients count as local.
+    fn is_this_host(&self, _: IpAddr) -> bool {
+        true
+    }
+
     fn connect(
         &mut self,
         address: SocketAddr,
