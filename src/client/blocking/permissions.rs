@@ -50,9 +50,13 @@ impl Client {
     /// but has no effect and logs no event.
     #[doc(hidden)]
     pub fn check_permissions(&mut self, intents: Vec<IntendedAction>) -> Result<(), ClientError> {
+        let is_enabling = |intent: &IntendedAction| {
+            matches!(intent, IntendedAction::Write(command)
+                if matches!(PermissionChange::decode(command), Ok(PermissionChange::Enable { .. })))
+        };
         // This read shows whether permissions are enabled. It also ensures that the node has
         // applied all user and role changes.
-        if !self.known_users(&[])?.answer.is_enabled {
+        if !self.known_users(&[])?.answer.is_enabled && !intents.iter().any(is_enabling) {
             return Ok(());
         }
         intents.into_iter().try_for_each(|intent| self.check_intent(intent))

@@ -167,9 +167,7 @@ impl<I: Io> Server<I> {
             tags.observed_addresses = observed_addresses(&self.connections, &self.links);
         }
         if is_unauthenticated {
-            // Two new nodes with the same raft.ini may both dial from addresses that it doesn't list.
-            let has_same_nodes = hello.party.nodes_hash == reply.party.nodes_hash;
-            let source_addresses = tags.source_addresses.filter(|_| has_same_nodes);
+            let source_addresses = tags.source_addresses.filter(|it| self.needs_sources(id, *it));
             reply.party = anonymize(&reply.party);
             tags = HelloTags { source_addresses, ..HelloTags::default() };
         } else if hello.purpose == ConnectionKind::Peer {

@@ -22,6 +22,7 @@ use crate::connections::connection::{ConnectionId, ConnectionStage};
 use crate::connections::handshake::{HandshakeError, PeerRelation, reject};
 use crate::connections::transport::Transport;
 use crate::exit::ExitReason;
+use crate::identity::foreign_nodes::address_hash;
 use crate::io_trait::Io;
 
 /// How long a hello waits for DNS before the previous answers decide.
@@ -227,6 +228,16 @@ impl<I: Io> Server<I> {
         Some(sources)
     }
 
+    /// Whether a rejected sender gets the source addresses. A new node must know this host's other
+    /// address to admit its node or `raft-ctl`, and shows that it is one by listing the nodes.
+    pub(super) fn needs_sources(&self, id: ConnectionId, sources: SourceAddresses) -> bool {
+        let Some(tags) = self.connections.identity_tags(id) else { return false };
+        let nodes = &self.config().nodes;
+        let hashes = nodes.iter().map(|node| address_hash(&node.address().to_string()));
+        let listed_count = hashes.filter(|hash| tags.address_hashes.contains(hash)).count();
+        sources.default != sources.connection && 2 * listed_count >= nodes.len()
+    }
+
     /// Repeats the handshakes if the source addresses that they announced have changed.
     pub(super) fn check_announced_sources(&mut self) {
         let mut has_changed = false;
@@ -281,7 +292,9 @@ pub(super) fn anonymize(info: &PeerInfo) -> PeerInfo {
 
 fn rejection_text(mode: TlsMode, kind: ConnectionKind, ip: IpAddr) -> String {
     let (use_tls, setting) = match mode {
-        TlsMode::Off => ("set up TLS (see `raft-ctl tls --help`)", "Mode = off"),
+        TlsMode::Off => {
+            ("set up TLS (`raft-ctl init`, or `tls init` for a running cluster)", "Mode = off")
+        }
         _ => ("use TLS with a certificate or a token", "PlaintextHosts = any"),
     };
     let for_node = match kind {

@@ -350,16 +350,24 @@ def wait_for_log(node: int, text: str, count: int = 1) -> None:
 
 def wait_until_served(host: int | None, nodes: list[int] = NODES, options: str = "") -> None:
     """Waits until each of `nodes` serves a read from `host`."""
-    pending = list(nodes)
-    while pending:
-        read = f"{options} -n {pending.pop()} get k"
-        wait_until(f"`{read}` on host {host}", lambda: ctl(read, host).stdout == "v\n")
+
+    def is_served(node: int) -> bool:
+        return ctl(f"{options} -n {node} get k", host).stdout == "v\n"
+
+    wait_until(f"nodes {nodes} to serve host {host}", lambda: all(map(is_served, nodes)))
+
+
+def wait_for_status(text: str, host: int | None = None, options: str = "") -> None:
+    wait_until(f"a status with {text!r}", lambda: text in ctl(f"{options} status", host).stdout)
 
 
 def expect_rejection(*texts: str, host: int | None = None, options: str = "") -> None:
-    result = ctl(f"-t {DEADLINE_SECONDS}s {options} put k stranger", host)
-    message = " ".join(result.stderr.split())
-    assert result.returncode and all(text in message for text in texts), result
+    def is_rejected() -> bool:
+        result = ctl(f"-t 300ms {options} put k stranger", host)
+        assert result.returncode != 0, "a stranger was served"
+        return all(text in result.stderr for text in texts)
+
+    wait_until(f"a rejection with {texts}", is_rejected)
 
 
 def say_hello(role: int, cluster: int) -> tuple[int, bytes]:
@@ -379,7 +387,7 @@ def say_hello(role: int, cluster: int) -> tuple[int, bytes]:
 
 def strangers() -> None:
     NODES.extend([4, 5])
-    create_hosts("10.0.0.{}")
+    create_hosts("10.0.0.1{}", "10.0.0.{}")
     del NODES[4:]
     write_config("10.0.0.{}", file="four.ini")
     del NODES[3:]
@@ -387,13 +395,13 @@ def strangers() -> None:
     start_nodes("")
     wait_for_write(host=1)
     wait_for_log(1, "no TLS: serves only loopback and the cluster's own hosts")
-    assert "serve only loopback and the cluster's own hosts" in ctl("status", 2).stdout
+    wait_for_status("serve only loopback and the cluster's own hosts", host=2)
     expect_rejection(f"{STRANGER} isn't one of them", "set up TLS", "Mode = off")
     for options in "", "--dry-run":
-        assert "permissions need TLS" in ctl(f"{options} user enable admin", 1).stderr
+        enabled = ctl(f"-t {DEADLINE_SECONDS}s {options} user enable admin", 1)
+        assert "permissions need TLS" in enabled.stderr, enabled
 
-    wait_until_served(1)
-    status = json.loads(ctl("status --json", 1).stdout)
+    status = json.loads(ctl(f"-t {DEADLINE_SECONDS}s status --json", 1).stdout)
     cluster = int(status["cluster"], 16)
     for role, named in (2, 0), (2, cluster), (1, 0), (1, cluster ^ 1):
         verdict, response = say_hello(role, named)
@@ -406,13 +414,13 @@ def strangers() -> None:
     # The members' raft.ini never lists the new hosts.
     start_node(4, "-c four.ini --join")
     wait_for_log(1, "10.0.0.4 isn't one of them")
-    added = ctl("members add 10.0.0.4:3111", 1)
+    added = ctl(f"-t {DEADLINE_SECONDS}s members add 10.0.0.4:3111", 1)
     assert added.returncode == 0, added
     wait_until_served(4, [1, 2, 3, 4], "-c four.ini")
     processes[2].kill()
     start("node5", "ip netns exec host5 raft -n 3 -c four.ini --join --host 10.0.0.5")
-    expect_rejection("10.0.0.5 isn't one of them", host=5)
-    replaced = ctl("members replace 3 10.0.0.5:3111", 4)
+    expect_rejection("10.0.0.15 isn't one of them", host=5)
+    replaced = ctl(f"-t {DEADLINE_SECONDS}s members replace 3 10.0.0.5:3111", 4)
     assert replaced.returncode == 0, replaced
     wait_until_served(5, [1, 2, 4], "-c four.ini")
 
@@ -441,7 +449,7 @@ def own_hosts() -> None:
     wait_until_served(1)
 
 
-def reload_with_tls(settings: str, event: str = " reloaded") -> None:
+def reload_with_tls(settings: str, event: str = "[reloaded]") -> None:
     counts = [Path(f"node{node}.log").read_text().count(event) for node in NODES]
     config = Path("raft.ini").read_text().split("[Tls]")[0]
     Path("raft.ini").write_text(f"{config}[Tls]\n{settings}\n")
@@ -467,11 +475,11 @@ def switch_to_tls() -> None:
 
     reload_with_tls("Mode = off")
     wait_until_served(None)
-    assert "anyone who can reach the nodes" in ctl("status").stdout
+    wait_for_status("no TLS: anyone")
     reload_with_tls("Mode = allow", f"has also served {STRANGER}. Set PlaintextHosts")
     reload_with_tls("Mode = allow\nPlaintextHosts = any")
     wait_until_served(None)
-    assert "TLS is optional: anyone" in ctl(f"{tls} status").stdout
+    wait_for_status("TLS is optional: anyone", options=tls)
     with Path("watch.log").open("w") as log:
         watch = subprocess.Popen(["raft-ctl", "watch", "k"], stdout=log, stderr=log)
 
@@ -487,7 +495,7 @@ def switch_to_tls() -> None:
     wait_until("the watch to be cut off", lambda: not subprocess.check_output(connections))
     watch.kill()
     for command in "role set root --admin", "user add admin --role root", "user enable admin":
-        result = ctl(f"{tls} {command}")
+        result = ctl(f"-t {DEADLINE_SECONDS}s {tls} {command}")
         assert result.returncode == 0, result
 
 
@@ -516,11 +524,11 @@ def upgrade() -> None:
         start_node(node)
         wait_for_old_client()
         wait_until_served(None)
-        assert "anyone who can reach the nodes" in ctl("status").stdout
+        wait_for_status("no TLS: anyone")
     reload_with_tls("")
     wait_for_write(host=1)
-    rejected = subprocess.run([f"{old}/raft-ctl", "get", "k"], capture_output=True, check=False)
-    assert rejected.returncode and b"Mode = off" in b" ".join(rejected.stderr.split()), rejected
+    rejected = subprocess.run([f"{old}/raft-ctl", "status"], capture_output=True, check=False)
+    assert rejected.returncode and b"Mode = off" in rejected.stderr, rejected
 
 
 SCENARIOS = {

@@ -61,7 +61,10 @@ pub(super) fn identify_node(
                 return Ok(NewNode { member, address: endpoint.address.clone(), note: None });
             }
         }
-        let may_still_start = failures.iter().all(|(_, error)| is_unreachable(error));
+        // A node learns this host's other address only once it has dialed the members.
+        let may_still_start = failures.iter().all(|(_, error)| {
+            is_unreachable(error) || is_rejected_as(error, HelloRejection::STRANGER)
+        });
         if !may_still_start || Instant::now() + LEADER_POLL_INTERVAL >= deadline {
             return Err(no_response_error(addresses, &failures, leader));
         }
@@ -120,8 +123,8 @@ fn no_response_error(
              version that waits with --join; otherwise use an admin's certificate (--cert); \
              nothing was changed"
         } else if is_rejected_as(client_error, HelloRejection::STRANGER) {
-            "list all nodes in raft.ini on all hosts, and send the nodes SIGHUP, so that they know \
-             each other's hosts; nothing was changed"
+            "run this on a member's host, and list the members in the new node's raft.ini; nothing \
+             was changed"
         } else {
             "see its log for details; nothing was changed"
         };
