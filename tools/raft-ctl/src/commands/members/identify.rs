@@ -61,7 +61,10 @@ pub(super) fn identify_node(
                 return Ok(NewNode { member, address: endpoint.address.clone(), note: None });
             }
         }
-        let may_still_start = failures.iter().all(|(_, error)| is_unreachable(error));
+        // A node learns this host's other address only once it has dialed the members.
+        let may_still_start = failures.iter().all(|(_, error)| {
+            is_unreachable(error) || is_rejected_as(error, HelloRejection::STRANGER)
+        });
         if !may_still_start || Instant::now() + LEADER_POLL_INTERVAL >= deadline {
             return Err(no_response_error(addresses, &failures, leader));
         }
@@ -93,8 +96,12 @@ fn is_unreachable(error: &ClientError) -> bool {
 
 /// Whether the node rejected our token or certificate, or we rejected the node's certificate.
 fn is_unauthenticated(error: &ClientError) -> bool {
+    is_rejected_as(error, HelloRejection::AUTHENTICATION)
+}
+
+fn is_rejected_as(error: &ClientError, expected: HelloRejection) -> bool {
     let ClientError::Refused(rejection) = error else { return false };
-    matches!(rejection.reason, RejectionReason::Door { code: HelloRejection::AUTHENTICATION, .. })
+    matches!(rejection.reason, RejectionReason::Door { code, .. } if code == expected)
 }
 
 /// Builds the error for when no address returned a status.
@@ -115,6 +122,9 @@ fn no_response_error(
             "compare [Tls] and its files on both hosts. A token is enough only for a node of this \
              version that waits with --join; otherwise use an admin's certificate (--cert); \
              nothing was changed"
+        } else if is_rejected_as(client_error, HelloRejection::STRANGER) {
+            "run this on a member's host, and list the members in the new node's raft.ini; nothing \
+             was changed"
         } else {
             "see its log for details; nothing was changed"
         };
