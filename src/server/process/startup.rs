@@ -312,7 +312,7 @@ fn build_banner(
         directory: opened.path.clone(),
         disk_requirement: config::describe_disk_requirement(config),
         listen_address,
-        tls: options.settings.ini.tls.mode,
+        tls: options.settings.ini.tls.clone(),
         recovery_notes: opened.recovery_notes.clone(),
         recovery_time: opened.elapsed,
         replay_entries,

@@ -260,6 +260,11 @@ impl AccessControl {
         client: ClientId,
         intent: &IntendedAction,
     ) -> Result<Vec<u8>, RequestError> {
+        if let IntendedAction::Write(command) = intent
+            && is_enabling_without_tls(clients, client, command)
+        {
+            return Ok(Denial::EnablingWithoutTls.to_string().into_bytes());
+        }
         let machine = replica.machine();
         let permissions = machine.common().permissions();
         if self.is_bypassed || !permissions.is_enabled() {
@@ -319,8 +324,13 @@ impl AccessControl {
     }
 }
 
-/// Checks that a command that enables permissions comes from the user that it names, which proves
-/// that this user's token or certificate works. Other commands pass.
+fn is_enabling_without_tls(clients: &Clients, client: ClientId, command: &[u8]) -> bool {
+    clients.is_exposed(client)
+        && matches!(PermissionChange::decode(command), Ok(PermissionChange::Enable { .. }))
+}
+
+/// Checks that a command that enables permissions comes over TLS where that is needed, and from the
+/// user that it names, which proves that this user's token or certificate works. Other commands pass.
 pub(crate) fn authorize_enabling(
     consensus: &RaftHandle,
     clients: &mut Clients,
@@ -328,6 +338,9 @@ pub(crate) fn authorize_enabling(
     client: ClientId,
     command: &[u8],
 ) -> Result<(), RequestError> {
+    if is_enabling_without_tls(clients, client, command) {
+        return Err(RequestError::Denied(Denial::EnablingWithoutTls));
+    }
     let Ok(PermissionChange::Enable { by: user }) = PermissionChange::decode(command) else {
         return Ok(());
     };

@@ -155,6 +155,8 @@ struct ClientState {
     /// The highest feature level whose responses the client can decode, or `None` for all levels.
     max_feature_level: Option<u32>,
     origin: ClientOrigin,
+    /// Whether the client has no TLS, although it or a member is on another host.
+    is_exposed: bool,
     /// The user and roles for `origin`, resolved on first use.
     requester: Option<Arc<Requester>>,
     /// The client's last audited download, and when it started.
@@ -177,6 +179,16 @@ impl Clients {
     /// responses to all other clients need no compatibility check.
     pub(crate) fn limited_feature_level(&self, client: ClientId) -> Option<u32> {
         self.by_id.get(&client)?.max_feature_level.filter(|level| *level < FEATURE_LEVEL)
+    }
+
+    pub(crate) fn set_exposed(&mut self, client: ClientId) {
+        if let Some(state) = self.by_id.get_mut(&client) {
+            state.is_exposed = true;
+        }
+    }
+
+    pub(crate) fn is_exposed(&self, client: ClientId) -> bool {
+        self.by_id.get(&client).is_some_and(|state| state.is_exposed)
     }
 
     pub(crate) fn enable_suspect_reports(&mut self, client: ClientId) {

@@ -294,7 +294,7 @@ pub enum Command {
     Members(MembersCommand),
     /// List, add and remove users, and enable permissions
     ///
-    /// Until you run `user enable`, anyone who can reach the nodes has full access.
+    /// Until you run `user enable`, every client that the nodes serve has full access.
     #[command(subcommand)]
     User(UserCommand),
     /// List, set and remove roles, which grant permissions
