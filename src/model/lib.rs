@@ -20,6 +20,7 @@ compile_error!(
 
 use std::time::Duration;
 
+mod anonymous_clients;
 mod audit;
 mod batch;
 mod bootstrap;
@@ -49,6 +50,7 @@ mod snapshot;
 mod splitmix;
 mod time;
 
+pub use anonymous_clients::AnonymousClients;
 pub use audit::{AuditActor, AuditKind, AuditRecord};
 pub use batch::BatchError;
 pub use batch::{Batch, BatchBuilder, EntryMeta};

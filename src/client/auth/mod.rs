@@ -12,7 +12,7 @@ use std::sync::{Mutex, PoisonError};
 
 #[cfg(feature = "tls")]
 use raft_model::NodeId;
-use raft_model::{CertificateId, ClusterId, StartNumber};
+use raft_model::{AnonymousClients, CertificateId, ClusterId, StartNumber};
 #[cfg(feature = "tls")]
 use raft_ops::config::CertificateNames;
 use raft_wire::{Authentication, ClientClaim};
@@ -57,6 +57,8 @@ pub struct ClientAuth {
     on_behalf_of: Option<Arc<str>>,
     /// The certificate with which the user `on_behalf_of` has authenticated to this client.
     pub(super) user_certificate: Option<CertificateId>,
+    /// Set if a gate uses these credentials for clients that haven't logged in.
+    pub(super) anonymous_clients: Option<AnonymousClients>,
     /// The cluster that the clients are *bound* to: they reject the nodes of any other cluster. If
     /// `None`, each client binds separately, so one `ClientAuth` can serve several clusters.
     pub(super) binding: Option<ClusterBinding>,
@@ -218,7 +220,7 @@ impl ClientAuth {
     pub fn on_behalf_of(self, user: &str) -> Result<ClientAuth, ClientAuthError> {
         u8::try_from(user.len())
             .map_err(|_| ClientAuthError::new("the user's name is too long"))?;
-        Ok(ClientAuth { on_behalf_of: Some(user.into()), ..self })
+        Ok(ClientAuth { on_behalf_of: Some(user.into()), anonymous_clients: None, ..self })
     }
 
     /// Names the certificate of the impersonated user. The nodes reject the client once it is revoked.
@@ -226,6 +228,14 @@ impl ClientAuth {
     #[must_use]
     pub fn user_certificate(self, certificate: CertificateId) -> ClientAuth {
         ClientAuth { user_certificate: Some(certificate), ..self }
+    }
+
+    /// Tells the nodes that the requests come from a gate's anonymous clients. This doesn't carry
+    /// over to another token or an impersonated user.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn anonymous_clients(self, anonymous_clients: Option<AnonymousClients>) -> ClientAuth {
+        ClientAuth { anonymous_clients, ..self }
     }
 
     /// Like [`ClientAuth::token`], with a token that is reloaded when its file changes.
@@ -240,11 +250,13 @@ impl ClientAuth {
         self.token = None;
         self.on_behalf_of = None;
         self.user_certificate = None;
+        self.anonymous_clients = None;
         self
     }
 
     fn with_token(mut self, token: TokenSource) -> ClientAuth {
         self.token = Some(token);
+        self.anonymous_clients = None;
         self
     }
 
@@ -404,6 +416,7 @@ impl PartialEq for ClientAuth {
             && self.token == other.token
             && self.on_behalf_of == other.on_behalf_of
             && self.user_certificate == other.user_certificate
+            && self.anonymous_clients == other.anonymous_clients
     }
 }
 

@@ -104,6 +104,8 @@ text_enum! {
         // Security
         /// The node lets every client do everything.
         PermissionsIgnored = "permissions_ignored",
+        /// A gate with `RequireLogin = False` lets clients that don't log in act as an admin.
+        AnonymousAdmin = "anonymous_admin",
         /// The node has `RequirePermissions`, and serves no client because permissions are off.
         PermissionsOff = "permissions_off",
         /// The node's certificate or its CA expires soon, or has expired.

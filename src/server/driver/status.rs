@@ -9,7 +9,7 @@ use raft_ops::metrics::Histogram;
 use raft_wire::{HealthReason, PeerReport, StatusReply, StatusRole};
 
 use super::Driver;
-use super::access::RejectionCounts;
+use super::access::{RejectionCounts, anonymous_admin_reason};
 use super::consensus::{HealthProblem, PeerMetrics};
 use super::log::sync_problem;
 use super::members::is_still_joining;
@@ -193,6 +193,7 @@ impl Driver {
             reasons.push(HealthReason::new(HealthCode::VotesMissing, None, message));
         }
         reasons.extend(members.identity_health_reasons(consensus));
+        reasons.extend(anonymous_admin_reason(consensus, clients, replica));
         reasons.extend(log.archive_health_reasons(consensus));
         reasons.extend(members.peer_health_reasons(consensus));
         reasons

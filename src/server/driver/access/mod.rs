@@ -6,6 +6,7 @@
 //! exception is a node that hasn't learned of the change yet, where stale reads, watches, and
 //! requests for logs and snapshots still succeed.
 
+mod anonymous_admin;
 mod audit;
 mod required;
 mod rules;
@@ -19,6 +20,7 @@ use raft_model::{Batch, EntryKind, Index, PermissionEntries};
 use raft_state::machine::users::{PermissionChange, Permissions};
 use raft_wire::{Consistency, IntendedAction, RequestBody};
 
+pub(crate) use self::anonymous_admin::anonymous_admin_reason;
 use self::audit::AuditState;
 pub(crate) use self::audit::{RejectionCounts, audit_download, audit_download_chunk, audit_read};
 use self::required::{closed_error, is_served_while_closed};

@@ -10,7 +10,7 @@ mod request_error;
 mod requester;
 mod slow_replies;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -101,6 +101,8 @@ pub struct Clients {
     /// `MaxConnections`.
     descriptor_limit: Option<u64>,
     by_id: BTreeMap<ClientId, ClientState>,
+    /// The clients whose identity has an [`unrestricted_gate`](ClientIdentity::unrestricted_gate).
+    unrestricted_gates: BTreeSet<ClientId>,
     /// The clients with replies to send.
     dirty: Vec<ClientId>,
     /// The clients that have only scan and watch replies to send. They are served after `dirty`.
@@ -196,9 +198,17 @@ impl Clients {
     /// Records the identity and address of a client that has authenticated.
     pub(crate) fn set_origin(&mut self, client: ClientId, origin: ClientOrigin) {
         if let Some(state) = self.by_id.get_mut(&client) {
+            if origin.identity.unrestricted_gate().is_some() {
+                self.unrestricted_gates.insert(client);
+            }
             state.origin = origin;
             state.requester = None;
         }
+    }
+
+    /// The connections of the gates whose anonymous clients get all of the gate's rights.
+    pub(crate) fn unrestricted_gates(&self) -> impl Iterator<Item = &ClientOrigin> {
+        self.unrestricted_gates.iter().filter_map(|client| Some(&self.by_id.get(client)?.origin))
     }
 
     pub fn identity(&self, client: ClientId) -> ClientIdentity {
@@ -306,6 +316,7 @@ impl Clients {
         if let Some(state) = self.by_id.remove(&client) {
             self.parked_bytes -= state.parked_bytes;
             self.held_bytes -= state.held_bytes;
+            self.unrestricted_gates.remove(&client);
         }
     }
 

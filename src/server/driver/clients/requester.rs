@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use raft_model::DecodeError;
+use raft_model::{AnonymousClients, DecodeError};
 use raft_state::machine::command::Envelope;
 use raft_state::machine::sessions::GATE_SESSION_PREFIX;
 use raft_state::machine::state::CommonState;
@@ -32,6 +32,13 @@ pub enum ClientIdentity {
         /// The name of the other user, who may not exist.
         user: String,
     },
+    /// The client is a gate, and passes on the requests of clients that haven't logged in.
+    Gate {
+        /// The gate's own identity.
+        authenticated: Box<ClientIdentity>,
+        /// Which of its rights they get.
+        clients: AnonymousClients,
+    },
 }
 
 /// A client's identity, resolved to a user and its roles.
@@ -55,12 +62,33 @@ pub enum AuthorizeError {
 }
 
 impl ClientIdentity {
-    /// The client's own identity, even if it acts on behalf of another user.
+    /// Adds what a gate has said about its clients. That matters only if the gate may be a user.
+    #[must_use]
+    pub fn with_anonymous_clients(self, clients: Option<&AnonymousClients>) -> ClientIdentity {
+        match (&self, clients) {
+            (ClientIdentity::Token(_) | ClientIdentity::User(_), Some(clients)) => {
+                ClientIdentity::Gate { authenticated: Box::new(self), clients: clients.clone() }
+            }
+            _ => self,
+        }
+    }
+
+    /// The client's own identity, even if it acts on behalf of others.
     pub(crate) fn authenticated(&self) -> &ClientIdentity {
-        if let ClientIdentity::OnBehalfOf { authenticated, .. } = self {
-            authenticated
-        } else {
-            self
+        match self {
+            ClientIdentity::OnBehalfOf { authenticated, .. }
+            | ClientIdentity::Gate { authenticated, .. } => authenticated,
+            _ => self,
+        }
+    }
+
+    /// The listen address of a gate whose anonymous clients get all of its rights.
+    pub(crate) fn unrestricted_gate(&self) -> Option<&str> {
+        match self {
+            ClientIdentity::Gate { clients: AnonymousClients::Unrestricted { gate }, .. } => {
+                Some(gate)
+            }
+            _ => None,
         }
     }
 }
@@ -73,6 +101,13 @@ impl Requester {
             ClientIdentity::User(name) => Some(name.as_str()),
             ClientIdentity::OnBehalfOf { authenticated, user } => {
                 Requester::new(authenticated, permissions).is_admin().then_some(user.as_str())
+            }
+            ClientIdentity::Gate { authenticated, clients } => {
+                let gate = Requester::new(authenticated, permissions);
+                if !gate.is_admin() || *clients != AnonymousClients::NeverAdmin {
+                    return gate;
+                }
+                None
             }
         };
         let has_user_name = user.is_some();
@@ -93,6 +128,7 @@ impl Requester {
                 "it acts as a user that doesn't exist"
             }
             ClientIdentity::OnBehalfOf { .. } => "only an admin may act as another user",
+            ClientIdentity::Gate { .. } => "log in at the gate, because its own user is an admin",
         };
         Requester { user, roles: roles.unwrap_or_default(), is_node, advice }
     }
