@@ -4,12 +4,16 @@ use std::env;
 
 use raft_ctl_args::{Cli, Command, GlobalArgs};
 use raft_ctl_core::context::load_config;
-use raft_ops::config::{Address, NO_FILE, NODES_VARIABLE, find_file_for_endpoints};
+use raft_ops::config::{Address, NODES_VARIABLE, find_file_for_endpoints};
 
 use crate::ignored_options::changes_cluster;
 
 /// The variables that select a cluster.
 const VARIABLES: [&str; 3] = ["RAFT_CONFIG", "RAFT_ENDPOINTS", NODES_VARIABLE];
+
+/// In a shell that was started with `--endpoints`, this variable repeats their value. Its commands
+/// get them through `RAFT_ENDPOINTS`, but treat the default raft.ini as with the option.
+const SHELL_ENDPOINTS_VARIABLE: &str = "SHELL_ENDPOINTS_OF_RAFT_CTL";
 
 /// Fails if the command would change a cluster, and it is doubtful which. `is_given` returns whether
 /// the option with this clap id is on the command line.
@@ -51,15 +55,21 @@ pub(crate) fn check(cli: &Cli, is_given: impl Fn(&str) -> bool) -> Result<(), St
 /// Keeps `RAFT_ENDPOINTS` from cancelling the protections of the default raft.ini. Only
 /// `--endpoints` on the command line does without that file.
 pub(crate) fn keep_default_file(global: &mut GlobalArgs, are_endpoints_given: bool) {
-    if global.config.is_none() && !global.endpoints.is_empty() && !are_endpoints_given {
+    let are_from_shell =
+        env::var(SHELL_ENDPOINTS_VARIABLE).is_ok_and(|value| value == global.endpoints.join(","));
+    if global.config.is_none()
+        && !global.endpoints.is_empty()
+        && !are_endpoints_given
+        && !are_from_shell
+    {
         global.config = find_file_for_endpoints();
     }
 }
 
 /// The variable that makes `RAFT_ENDPOINTS` act like `--endpoints` in `global`, if one is needed.
-pub(crate) fn no_file_variable(global: &GlobalArgs) -> Option<(&'static str, &'static str)> {
+pub(crate) fn no_file_variable(global: &GlobalArgs) -> Option<(&'static str, String)> {
     let skips_file = global.config.is_none() && !global.endpoints.is_empty();
-    (skips_file && find_file_for_endpoints().is_some()).then_some(("RAFT_CONFIG", NO_FILE))
+    skips_file.then(|| (SHELL_ENDPOINTS_VARIABLE, global.endpoints.join(",")))
 }
 
 /// Returns an endpoint that isn't known to be a node of the file `--config`.

@@ -67,6 +67,13 @@ fn endpoints_cancel_no_protection() {
         assert_contains(&run(without_file.env("RAFT_TLS_MODE", "require")).stderr, &["ca.pem"]);
     }
     run(&mut program(&cluster, &format!("raft-ctl ping -e {host}:{port}"))).expect_code(0);
+
+    // A shell treats the file like a single command: `ping` ignores it, and `tls show` reads it.
+    cluster.append_config("Directory = elsewhere");
+    fs::write(cluster.directory().join("script"), "ping\ntls show\n").unwrap();
+    let output =
+        run(&mut program(&cluster, &format!("raft-ctl -e {host}:{port} shell --file script")));
+    assert_contains(&output.combined(), &["elsewhere"]);
 }
 
 #[test]
