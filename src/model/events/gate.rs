@@ -24,10 +24,8 @@ events! {
         NotReloaded "not_reloaded" Error [reason];
         /// etcd's default port is in use, so the gate serves only Redis clients.
         EtcdOff "etcd_off" Info [detail, etcd, reason];
-        /// Other hosts can connect without authentication or without encryption.
+        /// Clients on other hosts must log in, but would send their tokens without encryption.
         OpenToOthers "open_to_others" Warn [detail, etcd, redis];
-        /// Unauthenticated clients act [as an admin](../how-to/security.md#gates).
-        AnonymousAdmin "anonymous_admin" Warn [detail, user];
         /// The
         /// [user in a client's certificate](../how-to/permissions.md#certificates-of-etcd-clients)
         /// is unknown, or the gate isn't an admin.

@@ -1,16 +1,19 @@
 //! The `[Gate]` section: the settings of the gate (`raft-gate`, the Redis/etcd proxy), and their
 //! key definitions.
 
+use std::env;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use super::certificate_names::CertificateNames;
 use super::ini::normalize_key;
-use super::keys::{KeyDefault, KeySpec, ValueKind};
+use super::keys::{KeyDefault, KeySpec, SWITCH_VALUES, ValueKind};
+use super::load::LoadedConfig;
 use super::schema::{HOUR, millis, with_defaults};
 use super::settings::Address;
-use super::values::parse_listen_address;
+use super::tls::TlsMode;
+use super::values::{format_bool, parse_bool, parse_listen_address};
 
 /// `[Gate]`: settings of `raft-gate`, the proxy that serves Redis and etcd clients from a cluster.
 /// `Default` gives each key its default value.
@@ -56,8 +59,10 @@ pub struct GateConfig {
     pub max_txn_ops: u64,
     /// Whether clients may use the commands that delete all keys.
     pub allow_flush: bool,
-    /// Whether clients must log in as a cluster user.
+    /// Whether all clients must log in as a cluster user. Some must even if `RequireLogin` is unset.
     pub require_login: bool,
+    /// Whether `RequireLogin` is written out.
+    is_login_set: bool,
 }
 
 pub(super) const GATE_KEYS: &[KeySpec<GateConfig>] = &[
@@ -223,10 +228,19 @@ pub(super) const GATE_KEYS: &[KeySpec<GateConfig>] = &[
     },
     KeySpec {
         name: "RequireLogin",
-        default: KeyDefault::Text("False"),
-        kind: ValueKind::Bool(|gate| &mut gate.require_login),
-        doc: "Serve only clients that log in as [users of the cluster](../how-to/permissions.md). \
-              Otherwise, anyone who can reach the gate has the permissions of the gate's own user.",
+        default: KeyDefault::Absent("from other hosts, and from all if the gate is an admin"),
+        kind: ValueKind::Text {
+            allowed: SWITCH_VALUES,
+            store: |gate, text| {
+                gate.require_login =
+                    parse_bool(text).ok_or_else(|| format!("must be {SWITCH_VALUES}"))?;
+                gate.is_login_set = true;
+                Ok(())
+            },
+            format: |gate| gate.login_setting().map(format_bool),
+        },
+        doc: "With `True`, all clients must [log in](../how-to/gates.md#log-in). With `False`, \
+              anyone who can reach the gate has the permissions of the gate's own user.",
     },
 ];
 
@@ -247,12 +261,55 @@ impl GateConfig {
         spec.expect("the key exists in [Gate]").store(self, value.trim())
     }
 
+    /// The value of `RequireLogin`, or `None` if it is unset.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn login_setting(&self) -> Option<bool> {
+        (self.is_login_set || self.require_login).then_some(self.require_login)
+    }
+
+    /// The lines in which `--check-config` says who must log in because `RequireLogin` is unset.
+    /// `may_be_user` is whether the gate has a token or certificate.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn login_notes(&self, may_be_user: bool) -> Vec<String> {
+        if self.login_setting().is_some() {
+            return Vec::new();
+        }
+        let addresses = [self.redis, self.etcd].into_iter().flatten();
+        let exposed = addresses.filter(|address| !address.ip().to_canonical().is_loopback());
+        let exposed = Vec::from_iter(exposed.map(|address| address.to_string())).join(" and ");
+        let other_hosts = format!("at {exposed} requires a login from clients on other hosts");
+        let admin = "requires a login from all clients if permissions are on and its own user is \
+                     an admin";
+        let rules = [(!exposed.is_empty()).then_some(&*other_hosts), may_be_user.then_some(admin)];
+        let to_note = |rule| {
+            format!(
+                "note: RequireLogin is unset, so a gate {rule}; to serve them without one, as \
+                 release 0.13 does, write RequireLogin = False in [Gate]\n"
+            )
+        };
+        rules.into_iter().flatten().map(to_note).collect()
+    }
+
     /// Returns the paths of the server certificate and its private key, if a certificate is set.
     #[must_use]
     pub fn certificate_files(&self) -> Option<(PathBuf, PathBuf)> {
         let certificate = self.certificate.clone()?;
         let key = self.key.clone().unwrap_or_else(|| certificate.with_extension("key"));
         Some((certificate, key))
+    }
+}
+
+impl LoadedConfig {
+    /// The [`GateConfig::login_notes`] of a gate that has no command-line options.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn gate_login_notes(&self) -> Vec<String> {
+        let has_certificate = matches!(self.tls().mode, TlsMode::Prefer | TlsMode::Require);
+        let has_file = |name: &&str| env::var_os(name).is_some_and(|path| !path.is_empty());
+        self.gate()
+            .login_notes(has_certificate || ["RAFT_TOKEN_FILE", "RAFT_CERT"].iter().any(has_file))
     }
 }
 
@@ -279,6 +336,7 @@ impl Default for GateConfig {
             max_txn_ops: 0,
             allow_flush: false,
             require_login: false,
+            is_login_set: false,
         };
         with_defaults(blank, GATE_KEYS)
     }

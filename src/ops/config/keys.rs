@@ -10,6 +10,8 @@ use super::values;
 
 const PAGE_BYTES: u64 = 4096;
 
+pub(super) const SWITCH_VALUES: &str = "True or False (or yes, no, on, off, 1, 0)";
+
 /// Below `default / divisor`, a bare number would be closer to the default if it meant seconds, or
 /// MiB. Each divisor is about the square root of the ratio of the two units.
 const TINY_DURATION_DIVISOR: u32 = 30;
@@ -173,7 +175,7 @@ impl<T: Clone> KeySpec<T> {
 impl<T> fmt::Display for ValueKind<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            ValueKind::Bool(_) => f.write_str("True or False (or yes, no, on, off, 1, 0)"),
+            ValueKind::Bool(_) => f.write_str(SWITCH_VALUES),
             ValueKind::Count(_, range) => write!(f, "{}..{}", range.start(), range.end()),
             ValueKind::Duration(_, range) => {
                 write!(f, "a duration of {}", format_range(range, values::format_duration))

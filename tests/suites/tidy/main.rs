@@ -28,7 +28,7 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     (
         "tools/raft-gate/src/",
-        "exit restart keepalive metrics credentials audit cluster etcd redis server cli fuzzing lib main",
+        "exit restart keepalive metrics login_policy credentials audit cluster etcd redis server cli fuzzing lib main",
     ),
     (
         GATE_DIR,

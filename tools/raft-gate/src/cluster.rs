@@ -1,15 +1,15 @@
 //! The gate's view of the cluster as a whole. All threads share one [`ClusterInfo`].
 //!
 //! - [`prober`] keeps this view and the [`health`] up to date. It also warns about data loss
-//!   ([`data_loss`]) and about anonymous clients with admin permissions ([`anonymous_admin`]).
+//!   ([`data_loss`]), and checks the rights of the gate's [`own_user`].
 //! - [`announcer`] registers the gate with the leader, for Redis Sentinel.
 //! - [`served_index`] tracks the newest state that clients have seen.
 //! - [`sessions`] closes the gate's sessions at shutdown.
 
 mod announcer;
-mod anonymous_admin;
 mod data_loss;
 mod health;
+mod own_user;
 mod prober;
 mod served_index;
 mod sessions;
@@ -46,6 +46,11 @@ pub(crate) struct ClusterInfo {
     quorum_size: AtomicUsize,
     /// Whether permissions were enabled at the last probe.
     has_permissions: AtomicBool,
+    /// Whether they were disabled at any probe.
+    has_seen_permissions_off: AtomicBool,
+    /// Whether they are enabled, and the gate's own user is an admin. Only the default login policy needs
+    /// this, so it stays false with the others.
+    is_gate_admin: AtomicBool,
 }
 
 impl ClusterInfo {
@@ -70,8 +75,21 @@ impl ClusterInfo {
         self.has_permissions.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn has_seen_permissions_off(&self) -> bool {
+        self.has_seen_permissions_off.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_gate_admin(&self) -> bool {
+        self.is_gate_admin.load(Ordering::Relaxed)
+    }
+
+    fn set_gate_admin(&self, is_admin: bool) {
+        self.is_gate_admin.store(is_admin, Ordering::Relaxed);
+    }
+
     fn set_permissions_enabled(&self, is_enabled: bool) {
         self.has_permissions.store(is_enabled, Ordering::Relaxed);
+        self.has_seen_permissions_off.fetch_or(!is_enabled, Ordering::Relaxed);
     }
 
     fn update_quorum_size(&self, configuration: &Configuration) {

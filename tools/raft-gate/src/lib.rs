@@ -20,6 +20,7 @@ mod etcd;
 mod exit;
 pub mod fuzzing;
 mod keepalive;
+mod login_policy;
 mod metrics;
 mod redis;
 mod restart;

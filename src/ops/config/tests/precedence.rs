@@ -295,6 +295,7 @@ fn gate_settings_can_be_overridden() {
                  SentinelOnRedisPort = True\n\
                  Etcd = 127.0.0.1:2379\n; --set Gate.Timeout=3s\nTimeout = 3s\n; \
                  environment RAFT_GATE_MAXCLIENTS\nMaxClients = 6\nMaxTxnOps = 128\n\
-                 AllowFlush = False\nRequireLogin = False\n";
+                 AllowFlush = False\n";
+    assert!(!loaded.effective().contains("RequireLogin"), "a copy would open the gate");
     assert!(loaded.effective().contains(expected), "{}", loaded.effective());
 }

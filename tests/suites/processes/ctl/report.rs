@@ -57,7 +57,7 @@ fn no_key_value_token_or_private_key_reaches_the_report() {
     cluster.try_ctl("put planted/denied planted-value --token-file bot.token").expect_code(6);
     cluster.ctl("export");
 
-    let gate = Gate::start(&cluster);
+    let gate = Gate::start_with(&cluster, &["--require-login=false"]);
     for login in [format!("AUTH {token} bot"), "AUTH planted-name planted-password".to_owned()] {
         redis_query::<()>(&mut gate.connect(), &login).expect_err("the login should fail");
     }

@@ -362,7 +362,9 @@ fn start_haproxy(cluster: &Cluster, gate: &Gate) -> (Process, redis::Client) {
     let address = format!("{}:{}", gate.host, cluster.allocate_port());
     let localize = |line: &str| match line.trim().split(' ').collect::<Vec<_>>()[..] {
         ["bind", ..] => format!("bind {address}\n"),
-        ["server", name, ..] => format!("server {name} {}:{}\n", gate.host, gate.redis_port),
+        ["server", name, ..] => {
+            format!("server {name} {}:{} port {}\n", gate.host, gate.redis_port, gate.etcd_port)
+        }
         _ => format!("{line}\n"),
     };
     let configuration: String =

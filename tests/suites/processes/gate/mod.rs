@@ -5,6 +5,7 @@ mod blocking;
 mod certificates;
 mod client_failover;
 mod compatibility;
+mod default_login;
 mod disk_usage;
 pub(crate) mod etcd;
 mod etcd_calls;

@@ -91,7 +91,8 @@ fn documented_external_ca_setup_works() {
     run_shell(&cluster, &guide.permissions);
     assert_ctl_fails(&cluster, "--cert tls/invoices.pem put other 1", 6, &["invoices"]);
     assert_ctl_fails(&cluster, "tls issue user-bob", 2, &["company's CA", "nothing was written"]);
-    assert_eq!(Gate::start(&cluster).connect().incr("billing/next", 1), Ok(2));
+    let gate = Gate::start_with(&cluster, &["--cert", "tls/invoices.pem"]);
+    assert_eq!(gate.connect().incr("billing/next", 1), Ok(2));
 
     let (rules, (host, port)) = ("DNS:raft-{node}.example.com", cluster.address(1));
     let get_command = format!("raft-ctl -e {host}:{port} --ca tls/ca.pem get billing/next");
@@ -208,7 +209,8 @@ fn node_accepts_common_name_types_and_key_formats() {
 fn running_cluster_switches_to_external_ca_without_failed_requests() {
     let guide = GuideSnippets::read();
     let mut cluster = cluster_with_permissions(&BILLING_SPEC);
-    let (original_config, mut gate) = (cluster.config(), Gate::start(&cluster));
+    let original_config = cluster.config();
+    let mut gate = Gate::start_with(&cluster, &["--require-login=false"]);
     let term = |cluster: &Cluster| number_after(&ctl(cluster, "status --json"), "\"term\":");
     let (first_term, mut redis) = (term(&cluster), gate.connect());
     let (stop, write_count) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU32::new(0)));

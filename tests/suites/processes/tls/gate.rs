@@ -77,7 +77,6 @@ fn gate_uses_new_token_without_restart() {
     assert_eq!(redis.get("n"), Ok(2));
     gate.etcd_put("dHdv");
     read_until(&mut watch, "dHdv");
-    assert!(!gate.process.output().contains("anonymous_admin"), "the gate's user is not an admin");
 }
 
 #[test]
@@ -97,11 +96,9 @@ fn gate_logs_what_sighup_did_and_did_not_reload() {
 }
 
 #[test]
-fn gate_warns_of_anonymous_admin_and_picks_up_another_users_certificate() {
+fn gate_picks_up_another_users_certificate() {
     let cluster = cluster_with_permissions(&SINGLE_NODE);
-    let login_gate = Gate::start_and_wait(&cluster, &["--require-login"]);
-    let mut gate = Gate::start_and_wait(&cluster, &[]);
-    gate.process.wait_for_output("anonymous_admin user=admin");
+    let gate = Gate::start_and_wait(&cluster, &["--require-login=false"]);
     let mut redis = gate.connect();
     assert_eq!(redis.incr("secret", 1), Ok(1));
 
@@ -118,7 +115,6 @@ fn gate_warns_of_anonymous_admin_and_picks_up_another_users_certificate() {
     });
     assert_eq!(error.code(), Some("NOPERM"));
     assert_eq!(redis.incr("web/n", 1), Ok(1));
-    assert!(!login_gate.process.output().contains("anonymous_admin"));
 }
 
 #[test]

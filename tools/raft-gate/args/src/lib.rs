@@ -200,9 +200,17 @@ pub struct GateArgs {
     #[arg(long, value_parser = BoolishValueParser::new(), env = "RAFT_GATE_ALLOWFLUSH")]
     allow_flush: bool,
 
-    /// Require clients to log in with the token of a cluster user
-    #[arg(long, value_parser = BoolishValueParser::new(), env = "RAFT_GATE_REQUIRELOGIN")]
-    require_login: bool,
+    /// Require all clients to log in with the token of a cluster user, or none (False) [default:
+    /// those on other hosts, and all if the gate's own user is an admin]
+    #[arg(
+        long,
+        value_name = "SWITCH",
+        num_args = 0..=1,
+        default_missing_value = "True",
+        value_parser = setting_parser("RequireLogin"),
+        env = "RAFT_GATE_REQUIRELOGIN"
+    )]
+    require_login: Option<String>,
 
     /// Log events at this level and above (off, error, warn, info, debug, trace) [default: info]
     #[arg(long, value_name = "LEVEL", env = "RAFT_LOG")]
@@ -269,6 +277,7 @@ impl GateArgs {
             ("Timeout", &self.timeout),
             ("MaxClients", &self.max_clients),
             ("MaxTxnOps", &self.max_txn_ops),
+            ("RequireLogin", &self.require_login),
         ];
         // The private key in the configuration file doesn't belong to a certificate from the
         // command line.
@@ -281,7 +290,6 @@ impl GateArgs {
             }
         }
         gate_config.allow_flush |= self.allow_flush;
-        gate_config.require_login |= self.require_login;
     }
 }
 

@@ -15,6 +15,7 @@ use log::{Level, LevelFilter};
 use raft_client::tls::ServerCertificate;
 use raft_client::{ClientAuth, Options};
 use raft_gate_args::GateArgs;
+use raft_model::AnonymousClients;
 use raft_ops::config::{
     self, CertificateNames, DEFAULT_PATHS, GateConfig, LoadedConfig, Location, NO_FILE,
 };
@@ -28,6 +29,7 @@ use crate::cluster::{self, ClusterInfo};
 use crate::credentials::{ConfigFile, GateCredentials, SighupReceiver, read_config};
 use crate::etcd::{self, EtcdServer};
 use crate::exit::ExitReason;
+use crate::login_policy::LoginPolicy;
 use crate::redis::gate::GateSettings;
 use crate::restart::{RestartHandle, inherited_served_index};
 use crate::server::{Listener, Server};
@@ -97,7 +99,7 @@ fn run_gate(
             let file = path.display();
             output.print(&format!("note: {file} applies too; -c {NO_FILE} reads no file\n"));
         }
-        return Err(check_files(args, &loaded).map_or_else(fail, |()| CLEAN));
+        return Err(check_files(args, &loaded, output).map_or_else(fail, |()| CLEAN));
     }
     // SIGHUP reloads the configuration, but only from a regular file: a pipe can't be read twice.
     let config_file = path.is_file().then(|| ConfigFile {
@@ -193,12 +195,19 @@ fn load_auth(args: &GateArgs, loaded: &LoadedConfig) -> Result<ClientAuth, ExitR
     Ok(auth.cluster_id(cluster_id).history(daemon::supervisor_history_id()))
 }
 
-/// Checks that the files to which the configuration refers can be loaded.
-fn check_files(args: &GateArgs, loaded: &LoadedConfig) -> Result<(), ExitReason> {
+/// Checks that the files to which the configuration refers can be loaded, and says who must log
+/// in by default.
+fn check_files(
+    args: &GateArgs,
+    loaded: &LoadedConfig,
+    output: &LineQueue,
+) -> Result<(), ExitReason> {
     let gate_config = effective_gate_config(args, loaded);
     load_server_certificate(&gate_config)?;
     sentinel::build_settings(&gate_config, gate_config.redis, gate_config.sentinel)?;
-    load_auth(args, loaded).map(drop)
+    let may_be_user = load_auth(args, loaded)? != ClientAuth::new();
+    gate_config.login_notes(may_be_user).iter().for_each(|note| output.print(note));
+    Ok(())
 }
 
 /// Serves clients until a signal requests a shutdown or a restart.
@@ -233,8 +242,7 @@ fn serve(
         .spawn_watcher(sighup, config_file)?;
     let cluster = Arc::new(ClusterInfo::default());
     cluster.served_index.raise(inherited_served_index().unwrap_or_default());
-    // Only the prober talks to a cluster that is too old, in order to report it.
-    let (prober_auth, auth) = (auth.clone(), auth.rejecting_old_nodes());
+    let (prober_auth, auth) = split_auth(auth, &gate_config, [redis_address, etcd_address]);
     let client_setup = (&options, &auth);
     // etcd clients get the file descriptors that neither the gate nor its Redis clients need.
     let used_fds = reserved_fds + if listeners.is_empty() { 0 } else { gate_config.max_clients };
@@ -273,10 +281,32 @@ fn serve(
     if let Some(detail) = fd_warning {
         gate_event!(FewDescriptors; detail);
     }
-    cluster::spawn_prober(cluster, options, prober_auth, gate_config.require_login)?;
+    cluster::spawn_prober(cluster, options, prober_auth, LoginPolicy::from_config(&gate_config))?;
     let result = server.run();
     crate::audit::log_summary();
     result
+}
+
+/// Returns the credentials of the prober, and those with which the gate serves clients at
+/// `addresses`.
+fn split_auth(
+    auth: ClientAuth,
+    gate_config: &GateConfig,
+    addresses: [Option<SocketAddr>; 2],
+) -> (ClientAuth, ClientAuth) {
+    let [prober, clients] = match LoginPolicy::from_config(gate_config) {
+        LoginPolicy::Always => [None, None],
+        LoginPolicy::Automatic => [None, Some(AnonymousClients::NeverAdmin)],
+        // The prober is always connected to the leader, which reports such a gate.
+        LoginPolicy::Never => {
+            let addresses = addresses.into_iter().flatten();
+            let most_exposed = addresses.min_by_key(|it| !is_externally_reachable(it.ip()));
+            let gate = most_exposed.map_or("with a Unix socket".to_owned(), |it| it.to_string());
+            [Some(AnonymousClients::Unrestricted { gate }), None]
+        }
+    };
+    // Only the prober talks to a cluster that is too old, in order to report it.
+    (auth.clone().anonymous_clients(prober), auth.anonymous_clients(clients).rejecting_old_nodes())
 }
 
 /// Collects the listeners that serve the Redis protocol.
@@ -307,7 +337,7 @@ fn gate_settings(
         max_value_bytes: describes_nodes.then_some(loaded.config.client.max_value_size),
         max_client_memory: MAX_CLIENT_MEMORY_BYTES,
         allows_flush: gate_config.allow_flush,
-        requires_login: gate_config.require_login,
+        login_policy: LoginPolicy::from_config(gate_config),
         auth: auth.clone(),
         port: redis_address.map_or(0, |address| address.port()),
         sentinel: sentinel::build_settings(gate_config, redis_address, sentinel_listen_address)?,
@@ -347,8 +377,7 @@ fn load_server_certificate(
     loaded.map(Some).map_err(|error| ExitReason::InvalidConfig(error.to_string()))
 }
 
-/// Logs the listen addresses, and warns if other hosts can reach one that lacks authentication or
-/// encryption.
+/// Logs the listen addresses, and warns if clients on other hosts must log in without encryption.
 fn log_start(
     options: &Options,
     [redis, etcd, sentinel]: [Option<SocketAddr>; 3],
@@ -366,18 +395,13 @@ fn log_start(
         gate_event!(SentinelListens; sentinel:%);
     }
     gate_event!(Serving; redis = redis_label, etcd = etcd_label, cluster, nodes = nodes.join(","));
-    let detail = match (gate_config.require_login, gate_config.certificate.is_some()) {
-        (true, true) => return,
-        (true, false) => {
-            "clients send their tokens to this address without encryption. Use it only on a \
-             trusted network, or see --server-cert"
-        }
-        (false, _) => {
-            "clients needn't log in: whoever reaches this address can read and change all keys \
-             that the gate's own user may. Use it only on a trusted network, or see \
-             --require-login"
-        }
-    };
+    if gate_config.certificate.is_some()
+        || LoginPolicy::from_config(gate_config) == LoginPolicy::Never
+    {
+        return;
+    }
+    let detail = "clients send their tokens to this address without encryption. Use it only on a \
+                  trusted network, or see --server-cert";
     let is_exposed = |address: Option<SocketAddr>| {
         address.is_some_and(|address| is_externally_reachable(address.ip()))
     };

@@ -81,7 +81,8 @@ pub(crate) fn spawn_announcer(
     // `patient: false` fails fast if no node can serve a request.
     let options = Options { patient: false, consistency: Consistency::Lease, ..options.clone() };
     let timeout = options.timeout;
-    let setup = options.with_auth(auth);
+    // The gate speaks for itself here, even if it is an admin.
+    let setup = options.with_auth(&auth.clone().anonymous_clients(None));
     let (update_tx, updates) = sync_channel(1);
     let (requests, request_rx) = channel();
     let announcer = Announcer { announcement, known_gates: Vec::new(), is_standalone: false };

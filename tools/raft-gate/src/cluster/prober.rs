@@ -14,12 +14,12 @@ use raft_model::Configuration;
 use raft_model::feature_level::{MIN_FEATURE_LEVEL, UPGRADE_ADVICE};
 use raft_wire::{Consistency, HelloRejection, StatusReply};
 
-use super::anonymous_admin::AdminCheck;
 use super::data_loss::DataLossDetector;
 use super::health::UnreachableLeader;
-use super::{ClusterInfo, HealthError};
+use super::{ClusterInfo, HealthError, own_user};
 use crate::audit;
 use crate::exit::ExitReason;
+use crate::login_policy::LoginPolicy;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -32,9 +32,9 @@ pub(crate) fn spawn_prober(
     cluster: Arc<ClusterInfo>,
     options: Options,
     auth: ClientAuth,
-    requires_login: bool,
+    login_policy: LoginPolicy,
 ) -> Result<(), ExitReason> {
-    let run = move || Prober::new(cluster, options, &auth, requires_login).run();
+    let run = move || Prober::new(cluster, options, &auth, login_policy).run();
     let spawned = thread::Builder::new().name("cluster".to_owned()).spawn(run);
     spawned.map(drop).map_err(|error| ExitReason::System { action: "spawn a thread", error })
 }
@@ -48,8 +48,7 @@ struct Prober {
     last_logged: Option<Availability>,
     has_logged_other_name: bool,
     data_loss_detector: DataLossDetector,
-    /// `None` if all clients must log in.
-    admin_check: Option<AdminCheck>,
+    login_policy: LoginPolicy,
 }
 
 #[derive(PartialEq, Eq, Debug)]
@@ -66,7 +65,7 @@ impl Prober {
         cluster: Arc<ClusterInfo>,
         options: Options,
         auth: &ClientAuth,
-        requires_login: bool,
+        login_policy: LoginPolicy,
     ) -> Prober {
         // Like a write, a lease read needs the leader itself. `patient: false` fails fast if no
         // node can serve a request.
@@ -79,7 +78,7 @@ impl Prober {
             last_logged: None,
             has_logged_other_name: false,
             data_loss_detector: DataLossDetector::default(),
-            admin_check: (!requires_login).then(AdminCheck::default),
+            login_policy,
         }
     }
 
@@ -129,9 +128,11 @@ impl Prober {
     fn confirm_leader(&mut self) -> Result<(), ClientError> {
         // Nodes may still report a leader that has just died. Only a leader that a majority follows
         // serves a linearizable read. This particular read needs no permission.
+        let mut users = None;
         let read = || {
             let response = self.client.known_users(&[])?;
             self.cluster.set_permissions_enabled(response.answer.is_enabled);
+            users = Some(response.answer);
             Ok(response.read_index)
         };
         match self.cluster.served_index.run_probe(read) {
@@ -142,6 +143,14 @@ impl Prober {
                 return Err(error);
             }
         }
+        let was_admin = self.cluster.is_gate_admin();
+        // After an error, the previous result stays until the next probe.
+        if self.login_policy == LoginPolicy::Automatic
+            && let Some(users) = users
+            && let Ok(is_admin) = own_user::is_admin(&mut self.client, &users, was_admin)
+        {
+            self.cluster.set_gate_admin(is_admin);
+        }
         Ok(())
     }
 
@@ -150,9 +159,6 @@ impl Prober {
         self.has_logged_other_name = false;
         if leader_status.feature_level > 0 {
             self.log_available_cluster(leader_status);
-        }
-        if let Some(admin_check) = &mut self.admin_check {
-            admin_check.run_if_due(&mut self.client);
         }
         audit::report_to_node(&mut self.client);
     }

@@ -18,6 +18,7 @@ use super::snapshot::MAX_DOWNLOADS;
 use super::upstream::UserUpstreams;
 use super::watch::WatchRegistry;
 use crate::cluster::ClusterInfo;
+use crate::login_policy::LoginPolicy;
 
 /// The etcd version that the gate reports. Kubernetes sends progress requests from 3.5.13 on, and
 /// kubeadm 1.34 rejects versions older than this one.
@@ -58,8 +59,7 @@ pub(super) struct ApiState {
     pub(super) candidates: Arc<Quota>,
     /// Counts the snapshots that are being sent.
     pub(super) downloads: Arc<Quota>,
-    /// Whether clients must log in.
-    pub(super) requires_login: bool,
+    pub(super) login_policy: LoginPolicy,
     pub(super) txn_limit: TxnLimit,
 }
 
@@ -70,6 +70,7 @@ pub(super) struct CallContext {
     pub(super) api: Arc<ApiState>,
     pub(super) user: UserIdentity,
     pub(super) client_addr: SocketAddr,
+    pub(super) is_other_host: bool,
     pub(super) gate_addrs: GateAddresses,
     /// Whether the client has sent `hasleader`: it prefers an error to waiting for a leader.
     pub(super) requires_leader: bool,
@@ -93,7 +94,7 @@ impl ApiState {
             members: MemberDirectory::new(local_url, &gate_config.etcd_urls),
             candidates: Quota::unlimited(),
             downloads: Quota::new(MAX_DOWNLOADS),
-            requires_login: gate_config.require_login,
+            login_policy: LoginPolicy::from_config(gate_config),
             txn_limit: TxnLimit::new(gate_config.max_txn_ops),
         })
     }

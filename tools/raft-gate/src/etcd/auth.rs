@@ -1,8 +1,8 @@
 //! Authenticates etcd clients, and finds the cluster connections that act on their behalf.
 //!
 //! A call's user is identified by a token or a client certificate; with neither, the call acts as
-//! the gate's own user. The gate checks no permissions itself. Each user gets an upstream with that
-//! user's identity, and the nodes authorize each request on them.
+//! the gate's own user, if the login policy allows it. The gate checks no permissions itself. Each
+//! user gets an upstream with that user's identity, and the nodes authorize each request on them.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,6 +25,7 @@ use super::messages::{AuthenticateRequest, AuthenticateResponse, TxnRequest};
 use super::retries::RequestSize;
 use super::upstream::Upstream;
 use crate::audit;
+use crate::login_policy::LoginReason;
 
 /// The result of looking up a token in the cluster.
 struct TokenOwner {
@@ -39,7 +40,7 @@ impl ApiState {
     pub(super) fn audit_denial(&self, user: &UserIdentity, address: SocketAddr, error: &EtcdError) {
         // `UserIdentity::Gate` means that the client presented neither a token nor a certificate.
         let is_anonymous =
-            *error == USER_EMPTY || (*error == INVALID_AUTH_TOKEN && *user == UserIdentity::Gate);
+            is_login_error(error) || (*error == INVALID_AUTH_TOKEN && *user == UserIdentity::Gate);
         let (kind, reason) = if *error == PERMISSION_DENIED {
             (AuditKind::Request, "an etcd request uses a key or lease without permission")
         } else if is_anonymous {
@@ -57,7 +58,31 @@ impl ApiState {
     }
 }
 
+/// Whether `error` is that of [`CallContext::login_error`].
+fn is_login_error(error: &EtcdError) -> bool {
+    let reasons = [LoginReason::Configured, LoginReason::OtherHost, LoginReason::GateIsAdmin];
+    error.code == USER_EMPTY.code && reasons.into_iter().any(|reason| *error == with_advice(reason))
+}
+
+fn with_advice(reason: LoginReason) -> EtcdError {
+    let Some(advice) = reason.advice() else { return USER_EMPTY };
+    EtcdError::new(USER_EMPTY.code, format!("{}. {advice}", USER_EMPTY.message))
+}
+
 impl CallContext {
+    /// Why this client is served only with a token or certificate, if it is.
+    fn login_reason(&self) -> Option<LoginReason> {
+        self.api.login_policy.reason(self.is_other_host, self.api.cluster.is_gate_admin())
+    }
+
+    fn login_error(&self, reason: LoginReason) -> EtcdError {
+        // While permissions were off, `Authenticate` may have told this client that it needs no
+        // token. Go's client and Patroni then log in again only after exactly etcd's message.
+        let may_have_password =
+            reason == LoginReason::GateIsAdmin && self.api.cluster.has_seen_permissions_off();
+        if may_have_password { USER_EMPTY } else { with_advice(reason) }
+    }
+
     /// Creates a cluster client for the call's user, with a dedicated connection and no session.
     pub(super) async fn dedicated_client(&self) -> Result<AsyncClient, EtcdError> {
         Ok(self.api.upstreams.connect(&self.upstream().await?.auth))
@@ -73,8 +98,10 @@ impl CallContext {
         &self,
         consistency: Consistency,
     ) -> Result<Arc<Upstream>, EtcdError> {
-        if self.api.requires_login && self.user == UserIdentity::Gate {
-            return Err(USER_EMPTY);
+        if self.user == UserIdentity::Gate
+            && let Some(reason) = self.login_reason()
+        {
+            return Err(self.login_error(reason));
         }
         let needs_check = self.user.needs_token_check(&self.api.cluster);
         match self.api.upstreams.find(&self.user)?.filter(|_| !needs_check) {
@@ -182,7 +209,7 @@ impl CallContext {
     ) -> Result<AuthenticateResponse, EtcdError> {
         let TokenOwner { name: owner, is_auth_enabled } =
             self.look_up_token(token, consistency).await?;
-        if !is_auth_enabled && !self.api.requires_login {
+        if !is_auth_enabled && self.login_reason().is_none() {
             return Err(AUTH_NOT_ENABLED);
         }
         if owner.as_ref() != Some(name) {

@@ -74,7 +74,7 @@ impl<I: Io> EventLoop<I> {
         if self.sockets.len() <= client.slot {
             self.sockets.resize_with(client.slot + 1, || None);
         }
-        self.gate.clients[client.slot].local_address = accepted.local_address;
+        self.gate.set_local_address(client.slot, accepted.local_address);
         self.sockets[client.slot] =
             Some(RedisSocket::new(accepted.stream, accepted.tls, self.io.now()));
     }

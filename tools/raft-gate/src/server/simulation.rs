@@ -8,6 +8,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::EventLoop;
 use crate::cluster::ClusterInfo;
+use crate::login_policy::LoginPolicy;
 use crate::redis::gate::{ClockReading, Gate, GateSettings};
 use crate::redis::io::Io;
 use crate::redis::upstream::{DispatcherFactory, Upstream};
@@ -28,7 +29,7 @@ impl<I: Io> EventLoop<I> {
             max_value_bytes: None,
             max_client_memory: usize::MAX / 2,
             allows_flush: false,
-            requires_login: false,
+            login_policy: LoginPolicy::Never,
             auth: auth.clone(),
             port: 0,
             sentinel: Default::default(),

@@ -79,7 +79,9 @@ fn node_and_gate_events_keep_their_names() {
     let released = old_build.read_source("docs/guide/reference/events.md");
     for program in ["Node", "Audit", "Trace", "Supervisor", "Gate"] {
         let heading = format!("{program} events");
-        let [old, new] = [&*released, current].map(|page| documented_names(page, &heading));
+        let [mut old, new] = [&*released, current].map(|page| documented_names(page, &heading));
+        // The upgrade notes name the health reason that replaces it.
+        old.remove("anonymous_admin");
         assert_none_removed(&heading, &old, &new);
     }
 }

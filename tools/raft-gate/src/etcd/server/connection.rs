@@ -33,6 +33,7 @@ use super::{ServerState, deadline, routes};
 use crate::audit;
 use crate::etcd::api::UserIdentity;
 use crate::etcd::quota::{Permit, Quota};
+use crate::login_policy::is_other_host;
 
 /// How long a connection may be idle before its first request and, with HTTP/1, between requests.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
@@ -58,6 +59,7 @@ pub(super) struct ClientConnection {
     /// The user of calls without a token.
     pub(super) user: UserIdentity,
     pub(super) client_addr: SocketAddr,
+    pub(super) is_other_host: bool,
     /// The gate's address on this connection.
     pub(super) local_addr: Arc<str>,
     /// Whether the connection limit was exceeded. The connection then stays open only to report
@@ -142,6 +144,7 @@ pub(super) async fn serve(
     is_rejected: bool,
 ) {
     let Ok(local_addr) = stream.local_addr() else { return };
+    let is_other_host = is_other_host(client.ip(), Some(local_addr.ip()));
     // A dual-stack socket reports an IPv4 address in its IPv6-mapped form, but clients know the
     // plain form.
     let local_addr =
@@ -163,6 +166,7 @@ pub(super) async fn serve(
         shared,
         user,
         client_addr: client,
+        is_other_host,
         local_addr,
         is_rejected,
         strict_messages: PendingMessages::new(),

@@ -3,13 +3,17 @@
 
 use hyper::StatusCode;
 use raft_commands::etcd::TxnLimit;
-use raft_commands::etcd::error::{Code, EtcdError, NO_SPACE, TOO_MANY_REQUESTS};
+use raft_commands::etcd::error::{Code, EtcdError, NO_SPACE, TOO_MANY_REQUESTS, USER_EMPTY};
 use serde_json::Value;
 
 use super::request_reader::malformed_request;
 use crate::etcd::json_codec::{JsonCodec, Nullable};
 
 pub(super) const CONTENT_TYPE: &str = "application/json";
+
+/// The member that follows [`USER_EMPTY`] in an error response.
+const LOGIN_HINT: &str =
+    r#","hint":"send a token from `raft-ctl user token NAME` in the header Authorization""#;
 
 /// The maximum request size: etcd's limit of 1.5 MiB, after base64 encoding.
 pub(super) const MAX_REQUEST_BYTES: usize = 2 << 20;
@@ -116,7 +120,9 @@ pub(super) fn encode_error(error: &EtcdError) -> Vec<u8> {
     // As a JSON value, the text is formatted with quotes and escapes.
     let message = Value::from(&*error.message);
     let code = grpc_code(error) as i32;
-    format!(r#"{{"error":{message},"message":{message},"code":{code}}}"#).into()
+    // Clients match on the message, so it can't say this.
+    let hint = if *error == USER_EMPTY { LOGIN_HINT } else { "" };
+    format!(r#"{{"error":{message},"message":{message},"code":{code}{hint}}}"#).into()
 }
 
 /// Encodes the last message of a failed stream. etcd uses different fields here than in

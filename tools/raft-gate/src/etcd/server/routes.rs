@@ -246,6 +246,7 @@ fn build_call_context(conn: &ClientConnection, head: &Parts, protocol: Protocol)
         user: first_value(&TOKEN_HEADERS)
             .map_or_else(|| conn.user.clone(), |token| UserIdentity::Token(token.into())),
         client_addr: conn.client_addr,
+        is_other_host: conn.is_other_host,
         gate_addrs: GateAddresses::new(protocol, &conn.local_addr, host),
         requires_leader: first_value(&HAS_LEADER_HEADERS).is_some_and(|value| value == "true"),
         deadline: super::deadline::from_headers(&head.headers),

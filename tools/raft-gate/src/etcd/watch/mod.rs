@@ -87,8 +87,13 @@ impl WatchRegistry {
     fn start_feed(&self, call: &CallContext) -> SharedFeed {
         let feed = Arc::new(Mutex::new(WatchFeed::new(Arc::clone(&self.backlog))));
         // The worker serves all of the user's streams, so it must not inherit the options of the
-        // first call.
-        let call = CallContext { requires_leader: false, deadline: None, ..call.clone() };
+        // first call, or its host. Each stream's own call checks the access to its watches.
+        let call = CallContext {
+            requires_leader: false,
+            deadline: None,
+            is_other_host: false,
+            ..call.clone()
+        };
         tokio::spawn(worker::run_worker(call, Arc::clone(&feed)));
         feed
     }

@@ -9,9 +9,10 @@ use raft_state::kv::{TokenHash, UserQueryResponse};
 use super::Gate;
 use super::clients::{PendingLogin, ReplyMode};
 use super::logins::{DEFAULT_USER_NAME, accept_login};
-use super::types::{ClientId, LoginBatch};
+use super::types::{ClientId, LoginBatch, NOT_LOGGED_IN, login_required_reply};
 use super::users::UserId;
 use crate::audit;
+use crate::login_policy::LoginReason;
 
 impl Gate {
     /// Handles the cluster's response, which names the owner of each token.
@@ -30,6 +31,40 @@ impl Gate {
             }
             _ => self.logins.fail_logins(&batch, &Reply::UNREADABLE, &mut self.clients, &self.env),
         }
+    }
+
+    /// Records whether the gate's own user is an admin, and applies that to the open connections.
+    pub(super) fn set_admin(&mut self, is_admin: bool) {
+        if self.env.is_gate_admin() == is_admin {
+            return;
+        }
+        self.env.set_gate_admin(is_admin);
+        let anonymous = self
+            .clients
+            .iter()
+            .filter(|(_, client)| client.user == UserId::GATE && !client.is_on_sentinel_port);
+        for slot in Vec::from_iter(anonymous.map(|(slot, _)| slot)) {
+            self.clients.require_login(slot, &self.env);
+        }
+    }
+
+    /// Rejects the command `name` of a client that must log in first. It may have begun a
+    /// transaction before the gate's user became an admin, of which no part may then run.
+    pub(super) fn reject_anonymous(
+        &mut self,
+        slot: usize,
+        name: &str,
+        reason: LoginReason,
+    ) -> Reply {
+        self.clients.poison_transaction(slot);
+        let client = &mut self.clients[slot];
+        if matches!(name, "exec" | "discard") {
+            client.transaction = None;
+            client.watched.clear();
+        }
+        let prefix =
+            if name == "exec" { "EXECABORT Transaction discarded because of: " } else { "" };
+        login_required_reply(&format!("{prefix}{NOT_LOGGED_IN}"), reason)
     }
 
     /// Disconnects the clients that have logged in with a token that no user has any more.
@@ -53,7 +88,7 @@ impl Gate {
         let has_explicit_user = name.as_ref().is_some_and(|name| name != DEFAULT_USER_NAME);
         let needs_token = has_explicit_user
             || permissions_enabled
-            || self.clients.requires_login(id.slot, &self.env);
+            || self.clients.login_reason(id.slot, &self.env).is_some();
         let user = match (owner, auth) {
             (Some(owner), Some(auth))
                 if !has_explicit_user || name.as_deref() == Some(owner.as_bytes()) =>
@@ -115,9 +150,8 @@ impl Gate {
     pub(super) fn reset_connection(&mut self, slot: usize) {
         self.caches.unsubscribe_all(slot, &mut self.clients, &mut self.registries);
         self.switch_user(slot, UserId::GATE);
-        let needs_login = self.clients.requires_login(slot, &self.env);
+        self.clients.require_login(slot, &self.env);
         let client = &mut self.clients[slot];
-        client.needs_login = needs_login;
         client.version = RespVersion::Resp2;
         client.reply_mode = ReplyMode::On;
         client.database = Database::default();

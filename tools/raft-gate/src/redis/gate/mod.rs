@@ -144,6 +144,12 @@ impl Gate {
         self.clients.connect(address, &self.env)
     }
 
+    /// Records the address to which a new client has connected.
+    pub(crate) fn set_local_address(&mut self, slot: usize, address: String) {
+        self.clients[slot].local_address = address;
+        self.clients.require_login(slot, &self.env);
+    }
+
     /// Adds a client of the Sentinel port, unless that port is closed or full.
     pub(crate) fn connect_sentinel_client(
         &mut self,
@@ -296,7 +302,8 @@ impl Gate {
     }
 
     pub(crate) fn update_cluster_info(&mut self, cluster: &ClusterInfo) {
-        self.env.update_cluster_info(cluster)
+        self.env.update_cluster_info(cluster);
+        self.set_admin(cluster.is_gate_admin());
     }
 
     pub(crate) fn id_if_master(&self) -> Option<u64> {

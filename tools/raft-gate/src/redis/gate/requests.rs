@@ -23,9 +23,7 @@ use super::clients::{Client, InputBacklog};
 use super::environment::ClockReading;
 use super::local::logs_all_commands;
 use super::local_commands::needs_admin_check;
-use super::types::{
-    Batch, BatchCommand, BatchKind, Disposition, HandlerResult, NOT_LOGGED_IN, ReplySource,
-};
+use super::types::{Batch, BatchCommand, BatchKind, Disposition, HandlerResult, ReplySource};
 use crate::redis::command::{DirectCommand, find};
 use crate::redis::resp::{MAX_ARGS, MAX_REQUEST_BYTES, Request};
 
@@ -194,8 +192,10 @@ impl Gate {
             return Err(ArgError::WrongArity(spec.name));
         }
         let client = &mut self.clients[slot];
-        if client.needs_login && !matches!(spec.name, "auth" | "hello" | "quit" | "reset") {
-            return Ok(login_required_error(spec.name).into());
+        if let Some(reason) = client.needs_login
+            && !matches!(spec.name, "auth" | "hello" | "quit" | "reset")
+        {
+            return Ok(self.reject_anonymous(slot, spec.name, reason).into());
         }
         client.last_command = spec.name;
         // In RESP2, a subscribed client may use only a few commands.
@@ -327,12 +327,6 @@ fn needs_cluster(spec: &CommandSpec, args: &[Bytes]) -> bool {
     // locally.
     let is_local = matches!(spec.name, "ping" | "echo" | "select" | "time" | "unwatch");
     (is_call(spec, args) && !is_local) || matches!(spec.name, "watch" | "raft.once")
-}
-
-/// The reply to a client that must log in before it uses this command.
-fn login_required_error(name: &str) -> Reply {
-    let prefix = if name == "exec" { "EXECABORT Transaction discarded because of: " } else { "" };
-    Reply::Error(format!("{prefix}{NOT_LOGGED_IN}").into())
 }
 
 /// The error for the requests of a client that has sent too much without reading.

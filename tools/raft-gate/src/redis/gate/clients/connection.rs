@@ -20,6 +20,7 @@ use super::statistics::PendingRequest;
 use super::subscriber::Subscriber;
 use super::tracking::TrackingState;
 use super::transactions::{TransactionQueue, WatchedKeys};
+use crate::login_policy::LoginReason;
 use crate::redis::gate::types::{BatchCommand, BatchKind, CallJob, ClientId};
 use crate::redis::gate::users::UserId;
 use crate::redis::resp::{ByteQueue, Request, RequestReader};
@@ -78,8 +79,8 @@ pub(crate) struct Client {
     pub(in crate::redis::gate) user: UserId,
     /// Whether `user` was an admin at the last admin check.
     pub(in crate::redis::gate) is_admin: bool,
-    /// Whether the client must log in before it is served.
-    pub(in crate::redis::gate) needs_login: bool,
+    /// Why the client must log in before it is served, if it must.
+    pub(in crate::redis::gate) needs_login: Option<LoginReason>,
     /// The received bytes of requests that have not started yet.
     pub(crate) input: RequestReader,
     /// The encoded replies that have not been written to the socket yet.
@@ -232,12 +233,11 @@ impl BlockedState {
 }
 
 impl Client {
-    pub(crate) fn new(id: ClientId, address: String, needs_login: bool) -> Client {
+    pub(crate) fn new(id: ClientId, address: String) -> Client {
         Client {
             id,
             address,
             user: UserId::GATE,
-            needs_login,
             // Redis shows this in `CLIENT LIST` before the first command.
             last_command: "NULL",
             ..Client::default()

@@ -204,7 +204,8 @@ impl Clients {
     pub(crate) fn connect(&mut self, address: String, env: &Environment) -> ClientId {
         let entry = self.connections.vacant_entry();
         let id = ClientId { slot: entry.key(), serial: self.next_client_serial };
-        entry.insert(Client::new(id, address, env.settings().requires_login));
+        entry.insert(Client::new(id, address));
+        self.require_login(id.slot, env);
         self.next_client_serial += 1;
         self.counters.connections += 1;
         id

@@ -6,12 +6,16 @@
 //! user's own. Only the nodes know a user's roles, which may change at any time. So before each of
 //! these commands, the gate queries the nodes with the internal command `RAFT.ADMIN`.
 
+use std::net::SocketAddr;
+
 use raft_commands::redis::{DENIAL_REASON, ErrorCode, NOT_PERMITTED, Reply};
 use raft_model::AuditKind;
 
 use super::Clients;
 use super::connection::Client;
 use crate::audit;
+use crate::login_policy::{LoginReason, is_other_host};
+use crate::redis::gate::environment::Environment;
 use crate::redis::gate::types::{ClientId, Denial};
 use crate::redis::gate::users::UserId;
 
@@ -19,6 +23,23 @@ use crate::redis::gate::users::UserId;
 const NOT_LOGGED_IN_REASON: &str = "a Redis client hasn't logged in";
 
 impl Clients {
+    /// Why this connection is served only after a login, if it is.
+    pub(crate) fn login_reason(&self, slot: usize, env: &Environment) -> Option<LoginReason> {
+        let client = &self.connections[slot];
+        // That port gives no access to data, and some libraries can't send it a password.
+        if client.is_on_sentinel_port {
+            return env.settings().sentinel.password.map(|_| LoginReason::Configured);
+        }
+        let gate = client.local_address.parse::<SocketAddr>().ok().map(|address| address.ip());
+        let is_remote = client.host().is_some_and(|host| is_other_host(host, gate));
+        env.settings().login_policy.reason(is_remote, env.is_gate_admin())
+    }
+
+    /// Decides whether a client that hasn't logged in must do so.
+    pub(crate) fn require_login(&mut self, slot: usize, env: &Environment) {
+        self.connections[slot].needs_login = self.login_reason(slot, env);
+    }
+
     /// Whether the client in `slot` may list, kill or unblock the `other` connection.
     pub(crate) fn can_manage(&self, slot: usize, other: &Client) -> bool {
         let caller = &self.connections[slot];
@@ -49,7 +70,7 @@ impl Clients {
         let client = &self.connections[slot];
         if text == NOT_PERMITTED {
             self.record_denial(client, DENIAL_REASON);
-        } else if client.needs_login && reply.error_code() == Some(ErrorCode::NoAuth) {
+        } else if client.needs_login.is_some() && reply.error_code() == Some(ErrorCode::NoAuth) {
             // A client that must still log in can't run scripts, so this error is the gate's own.
             self.record_denial(client, NOT_LOGGED_IN_REASON);
         }

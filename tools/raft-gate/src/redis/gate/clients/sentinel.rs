@@ -81,7 +81,7 @@ impl Clients {
         self.sentinel_client_count += 1;
         let id = self.connect(address, env);
         self.connections[id.slot].is_on_sentinel_port = true;
-        self.connections[id.slot].needs_login = self.requires_login(id.slot, env);
+        self.require_login(id.slot, env);
         Some(id)
     }
 
@@ -105,15 +105,6 @@ impl Clients {
         ALLOWED_COMMANDS.iter().any(|allowed| *allowed == name || Some(*allowed) == full_name)
     }
 
-    /// Whether the client's port serves only logged-in clients.
-    pub(crate) fn requires_login(&self, slot: usize, env: &Environment) -> bool {
-        if self.connections[slot].is_on_sentinel_port {
-            env.settings().sentinel.password.is_some()
-        } else {
-            env.settings().requires_login
-        }
-    }
-
     pub(crate) fn is_sentinel_password(
         &self,
         slot: usize,
@@ -127,7 +118,7 @@ impl Clients {
 
 impl Client {
     /// `None` for a Unix socket.
-    fn host(&self) -> Option<IpAddr> {
+    pub(super) fn host(&self) -> Option<IpAddr> {
         let address: SocketAddr = self.address.parse().ok()?;
         Some(address.ip())
     }

@@ -19,6 +19,7 @@ pub(crate) use self::parameters::{
 pub(crate) use self::sentinel::SentinelSettings;
 use crate::cluster::{ClusterHealth, ClusterInfo};
 use crate::etcd::EtcdMetrics;
+use crate::login_policy::LoginPolicy;
 
 /// What the gate knows besides its clients.
 #[derive(Debug)]
@@ -30,6 +31,8 @@ pub(crate) struct Environment {
     quorum_size: Option<usize>,
     /// See [`ClusterInfo::checks_tokens`].
     nodes_check_tokens: bool,
+    /// Whether permissions are on and the gate's own user is an admin, as far as it knows.
+    is_gate_admin: bool,
     /// `None` until a leader has reported its memory usage.
     cluster_memory: Option<ClusterMemory>,
     /// Whether the gate is shutting down. Commands such as `BLPOP` then no longer block.
@@ -50,8 +53,7 @@ pub(crate) struct GateSettings {
     pub(crate) max_client_memory: usize,
     /// Whether `FLUSHDB` and `FLUSHALL` may be used.
     pub(crate) allows_flush: bool,
-    /// Whether only clients that have logged in are served.
-    pub(crate) requires_login: bool,
+    pub(crate) login_policy: LoginPolicy,
     /// The credentials with which the gate itself connects to the cluster.
     pub(crate) auth: ClientAuth,
     /// The port on which the gate accepts Redis clients.
@@ -78,6 +80,7 @@ impl Environment {
             health: Arc::default(),
             quorum_size: None,
             nodes_check_tokens: true,
+            is_gate_admin: false,
             cluster_memory: None,
             is_stopping: false,
             started_at: clock.time,
@@ -122,6 +125,14 @@ impl Environment {
 
     pub(crate) const fn nodes_check_tokens(&self) -> bool {
         self.nodes_check_tokens
+    }
+
+    pub(crate) const fn is_gate_admin(&self) -> bool {
+        self.is_gate_admin
+    }
+
+    pub(crate) const fn set_gate_admin(&mut self, is_admin: bool) {
+        self.is_gate_admin = is_admin;
     }
 
     pub(crate) const fn is_stopping(&self) -> bool {

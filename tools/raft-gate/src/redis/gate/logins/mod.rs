@@ -11,7 +11,10 @@ use raft_state::kv::{MAX_KEYS, TokenHash, UserQuery};
 use super::clients::{Client, ClientState, Clients, HelloOptions, PendingLogin};
 use super::environment::Environment;
 use super::local::{hello_role, parse_name};
-use super::types::{ClientId, Disposition, HandlerResult, LoginBatch, WorkItem, timed_out_reply};
+use super::types::{
+    ClientId, Disposition, HandlerResult, LoginBatch, WorkItem, login_required_reply,
+    timed_out_reply,
+};
 
 /// The version in the reply to `HELLO`. redis-py doesn't allow client-side caching with a lower
 /// one. `INFO` reports the lower `REDIS_VERSION`, which applications use to choose their commands.
@@ -72,8 +75,10 @@ impl Logins {
             Some((user, token)) => {
                 self.start_login(slot, Some(&user), &token, Some(hello), clients, env)
             }
-            None if client.needs_login => Ok(Reply::Error(HELLO_NEEDS_LOGIN.into()).into()),
-            None => Ok(client.apply_hello(hello, env).into()),
+            None => Ok(match client.needs_login {
+                Some(reason) => login_required_reply(HELLO_NEEDS_LOGIN, reason).into(),
+                None => client.apply_hello(hello, env).into(),
+            }),
         }
     }
 
@@ -207,7 +212,7 @@ pub(crate) fn accept_login(
     env: &Environment,
 ) -> Reply {
     let client = &mut clients[slot];
-    client.needs_login = false;
+    client.needs_login = None;
     hello.map_or(Reply::OK, |hello| client.apply_hello(hello, env))
 }
 

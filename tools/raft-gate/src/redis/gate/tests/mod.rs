@@ -32,6 +32,7 @@ use raft_wire::{RejectionCode, ReplyBody};
 
 use super::types::ClientId;
 use super::{Batch, BatchKind, ClockReading, Gate, GateSettings, UserId, WorkItem};
+use crate::login_policy::LoginPolicy;
 
 /// Replaces Lua in tests that run thousands of scripts. A script is a list of commands separated by
 /// `&`, each with comma-separated arguments. It returns the commands' replies.
@@ -70,7 +71,7 @@ impl Harness {
             max_value_bytes: Some(1 << 20),
             max_client_memory: 512 << 20,
             allows_flush: true,
-            requires_login: false,
+            login_policy: LoginPolicy::Automatic,
             auth: ClientAuth::new(),
             port: 6379,
             sentinel: Default::default(),

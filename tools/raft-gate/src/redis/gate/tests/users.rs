@@ -167,7 +167,7 @@ fn auth_and_acl_replies_match_redis() {
     }
     assert_eq!(redis.call(&["RESET"]), "+RESET\r\n");
     let mut harness = Harness::with_users();
-    harness.gate.env.settings_mut().requires_login = true;
+    harness.gate.env.settings_mut().login_policy = LoginPolicy::Always;
     let client = harness.connect();
     for command in LOGIN_COMMANDS {
         redis.assert_same_reply(
@@ -180,6 +180,20 @@ fn auth_and_acl_replies_match_redis() {
     for hello in [&["HELLO", "3", "AUTH", "default", "ann-token"][..], &["HELLO", "2"]] {
         let reply = harness.call(client, hello);
         assert!(reply.contains("\r\nredis\r\n") && redis.call(hello).len() >= 100, "{reply}");
+    }
+}
+
+#[test]
+fn transaction_has_no_effect_if_gate_is_admin_during_a_part_of_it() {
+    let (mut harness, client) = Harness::with_client();
+    for is_admin_at_exec in [false, true] {
+        assert_eq!(harness.send(client, b"MULTI\r\nSET a 1\r\n"), "+OK\r\n+QUEUED\r\n");
+        harness.gate.set_admin(true);
+        assert!(harness.call(client, &["SET", "b", "1"]).starts_with("-NOAUTH "));
+        harness.gate.set_admin(is_admin_at_exec);
+        assert!(harness.call(client, &["EXEC"]).starts_with("-EXECABORT "));
+        harness.gate.set_admin(false);
+        assert_eq!(harness.call(client, &["EXISTS", "a", "b"]), ":0\r\n");
     }
 }
 
@@ -214,7 +228,7 @@ fn any_default_password_is_accepted_when_permissions_are_disabled() {
     assert_eq!(harness.call(client, &["AUTH", "bot", "anything"]), WRONGPASS);
     assert_eq!(harness.call(client, &["AUTH", "bot", "bot-token"]), "+OK\r\n");
     assert_eq!(harness.call(client, &["SET", "any", "1"]), "+OK\r\n");
-    harness.gate.env.settings_mut().requires_login = true;
+    harness.gate.env.settings_mut().login_policy = LoginPolicy::Always;
     assert_eq!(harness.call(client, &["AUTH", "default", "anything"]), WRONGPASS);
 }
 

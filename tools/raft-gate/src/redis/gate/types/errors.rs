@@ -6,6 +6,7 @@ use raft_wire::{HelloRejection, RejectionCause};
 
 use super::BatchKind;
 use crate::cluster::ClusterHealth;
+use crate::login_policy::LoginReason;
 use crate::redis::gate::users::UserId;
 
 /// The reply to a client that must log in first, worded as in Redis.
@@ -50,6 +51,15 @@ impl Denial {
             Denial::ForeignSession => "the session belongs to another user",
         }
     }
+}
+
+/// Adds to an `error` of Redis how the client gets in. Libraries look only at its beginning.
+pub(crate) fn login_required_reply(error: &str, reason: LoginReason) -> Reply {
+    let text = match reason.advice() {
+        Some(advice) => format!("{}. {advice}", error.trim_end_matches('.')),
+        None => error.to_owned(),
+    };
+    Reply::Error(text.into())
 }
 
 /// The reply to the rest of a pipeline, after one of its commands has failed. Redis clients retry

@@ -10,8 +10,8 @@ use raft_state::kv::UserQuery;
 
 pub(crate) use self::batch::{Batch, BatchCommand, BatchItem, BatchKind, BatchWeight, ReplySource};
 pub(crate) use self::errors::{
-    Denial, NO_SCRIPT, NOT_LOGGED_IN, behind_others_reply, error_reply, rest_of_pipeline_reply,
-    timed_out_reply,
+    Denial, NO_SCRIPT, NOT_LOGGED_IN, behind_others_reply, error_reply, login_required_reply,
+    rest_of_pipeline_reply, timed_out_reply,
 };
 pub(crate) use self::job::{
     BlockingCall, CallJob, Continuation, LocalCommand, QueueId, TrackingMode, TrackingOptions,
