@@ -230,7 +230,7 @@ pub(super) const GATE_KEYS: &[KeySpec<GateConfig>] = &[
         name: "RequireLogin",
         default: KeyDefault::Absent("from other hosts, and from all if the gate is an admin"),
         kind: ValueKind::Text {
-            allowed: SWITCH_VALUES,
+            allowed: "switch",
             store: |gate, text| {
                 gate.require_login =
                     parse_bool(text).ok_or_else(|| format!("must be {SWITCH_VALUES}"))?;

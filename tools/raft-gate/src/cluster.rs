@@ -46,8 +46,6 @@ pub(crate) struct ClusterInfo {
     quorum_size: AtomicUsize,
     /// Whether permissions were enabled at the last probe.
     has_permissions: AtomicBool,
-    /// Whether they were disabled at any probe.
-    has_seen_permissions_off: AtomicBool,
     /// Whether they are enabled, and the gate's own user is an admin. Only the default login policy needs
     /// this, so it stays false with the others.
     is_gate_admin: AtomicBool,
@@ -75,10 +73,6 @@ impl ClusterInfo {
         self.has_permissions.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn has_seen_permissions_off(&self) -> bool {
-        self.has_seen_permissions_off.load(Ordering::Relaxed)
-    }
-
     pub(crate) fn is_gate_admin(&self) -> bool {
         self.is_gate_admin.load(Ordering::Relaxed)
     }
@@ -89,7 +83,6 @@ impl ClusterInfo {
 
     fn set_permissions_enabled(&self, is_enabled: bool) {
         self.has_permissions.store(is_enabled, Ordering::Relaxed);
-        self.has_seen_permissions_off.fetch_or(!is_enabled, Ordering::Relaxed);
     }
 
     fn update_quorum_size(&self, configuration: &Configuration) {

@@ -66,6 +66,8 @@ fn assert_locks_out(cluster: &Cluster, gate: &Gate, token: &str, change: &str) {
     let [mut etcd, mut watch] = [(); 2].map(|()| EtcdClient::connect(gate));
     watch.send("watch", WATCH);
     watch.wait_for("created");
+    let login = format!(r#"{{"name":"admin","password":"{token}"}}"#);
+    assert_contains(&etcd.call("auth/authenticate", &login), &[token]);
 
     cluster.ctl(change);
     assert_contains(&client.call("GET k"), &["-NOAUTH "]);
@@ -78,7 +80,7 @@ fn assert_locks_out(cluster: &Cluster, gate: &Gate, token: &str, change: &str) {
     assert_contains(&watch.wait_for("result"), &["canceled"]);
 
     wait_until("the advice", || client.call("PING").contains("own user is an admin"));
-    assert_contains(&etcd.call("kv/range", RANGE), &["user name is empty", "raft-ctl user token"]);
+    assert_contains(&etcd.call("kv/range", RANGE), &["user name is empty. This gate's own user"]);
     assert_contains(&client.call("AUTH default guess"), &["-WRONGPASS "]);
     assert_eq!(client.call(&format!("AUTH {token}")), "+OK");
     assert_eq!(client.call("DEL k jobs"), ":2");

@@ -29,7 +29,9 @@ fn close_within_timeout(options: &Options, sessions: &[UserSession]) {
         let (auth, _) = &user_sessions[0];
         let timeout = deadline.saturating_duration_since(Instant::now());
         let options = Options { timeout, ..options.clone() };
-        let mut client = Client::from_setup(options.with_auth(auth));
+        // The gate speaks for itself here, even if it is an admin.
+        let auth = auth.clone().anonymous_clients(None);
+        let mut client = Client::from_setup(options.with_auth(&auth));
         let mut names = user_sessions.iter().map(|(_, name)| name);
         if let Err(error) = names.try_for_each(|name| client.end_session(name).map(drop)) {
             let detail = "the cluster closes the sessions after their idle timeout";

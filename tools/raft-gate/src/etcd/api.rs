@@ -60,6 +60,8 @@ pub(super) struct ApiState {
     /// Counts the snapshots that are being sent.
     pub(super) downloads: Arc<Quota>,
     pub(super) login_policy: LoginPolicy,
+    /// Whether the gate has credentials that may turn out to be an admin's, so that all must log in.
+    pub(super) may_require_login_later: bool,
     pub(super) txn_limit: TxnLimit,
 }
 
@@ -86,6 +88,8 @@ impl ApiState {
         cluster: Arc<ClusterInfo>,
         local_url: String,
     ) -> Arc<ApiState> {
+        let login_policy = LoginPolicy::from_config(gate_config);
+        let has_credentials = auth.clone().anonymous_clients(None) != ClientAuth::new();
         Arc::new(ApiState {
             watches: WatchRegistry::default(),
             cluster,
@@ -94,7 +98,8 @@ impl ApiState {
             members: MemberDirectory::new(local_url, &gate_config.etcd_urls),
             candidates: Quota::unlimited(),
             downloads: Quota::new(MAX_DOWNLOADS),
-            login_policy: LoginPolicy::from_config(gate_config),
+            login_policy,
+            may_require_login_later: login_policy == LoginPolicy::Automatic && has_credentials,
             txn_limit: TxnLimit::new(gate_config.max_txn_ops),
         })
     }

@@ -58,13 +58,13 @@ impl ApiState {
     }
 }
 
-/// Whether `error` is that of [`CallContext::login_error`].
 fn is_login_error(error: &EtcdError) -> bool {
     let reasons = [LoginReason::Configured, LoginReason::OtherHost, LoginReason::GateIsAdmin];
-    error.code == USER_EMPTY.code && reasons.into_iter().any(|reason| *error == with_advice(reason))
+    error.code == USER_EMPTY.code && reasons.into_iter().any(|reason| *error == login_error(reason))
 }
 
-fn with_advice(reason: LoginReason) -> EtcdError {
+/// The error for a client that must log in. It begins with etcd's own message.
+fn login_error(reason: LoginReason) -> EtcdError {
     let Some(advice) = reason.advice() else { return USER_EMPTY };
     EtcdError::new(USER_EMPTY.code, format!("{}. {advice}", USER_EMPTY.message))
 }
@@ -73,14 +73,6 @@ impl CallContext {
     /// Why this client is served only with a token or certificate, if it is.
     fn login_reason(&self) -> Option<LoginReason> {
         self.api.login_policy.reason(self.is_other_host, self.api.cluster.is_gate_admin())
-    }
-
-    fn login_error(&self, reason: LoginReason) -> EtcdError {
-        // While permissions were off, `Authenticate` may have told this client that it needs no
-        // token. Go's client and Patroni then log in again only after exactly etcd's message.
-        let may_have_password =
-            reason == LoginReason::GateIsAdmin && self.api.cluster.has_seen_permissions_off();
-        if may_have_password { USER_EMPTY } else { with_advice(reason) }
     }
 
     /// Creates a cluster client for the call's user, with a dedicated connection and no session.
@@ -101,7 +93,7 @@ impl CallContext {
         if self.user == UserIdentity::Gate
             && let Some(reason) = self.login_reason()
         {
-            return Err(self.login_error(reason));
+            return Err(login_error(reason));
         }
         let needs_check = self.user.needs_token_check(&self.api.cluster);
         match self.api.upstreams.find(&self.user)?.filter(|_| !needs_check) {
@@ -209,7 +201,10 @@ impl CallContext {
     ) -> Result<AuthenticateResponse, EtcdError> {
         let TokenOwner { name: owner, is_auth_enabled } =
             self.look_up_token(token, consistency).await?;
-        if !is_auth_enabled && self.login_reason().is_none() {
+        // Some clients never ask again if they are told that they need no token. They would be
+        // locked out as soon as permissions are turned on.
+        let may_need_token = self.api.may_require_login_later && owner.as_ref() == Some(name);
+        if !is_auth_enabled && self.login_reason().is_none() && !may_need_token {
             return Err(AUTH_NOT_ENABLED);
         }
         if owner.as_ref() != Some(name) {
