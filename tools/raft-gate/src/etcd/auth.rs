@@ -1,8 +1,8 @@
 //! Authenticates etcd clients, and finds the cluster connections that act on their behalf.
 //!
 //! A call's user is identified by a token or a client certificate; with neither, the call acts as
-//! the gate's own user. The gate checks no permissions itself. Each user gets an upstream with that
-//! user's identity, and the nodes authorize each request on them.
+//! the gate's own user, if the login policy allows it. The gate checks no permissions itself. Each
+//! user gets an upstream with that user's identity, and the nodes authorize each request on them.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,6 +25,7 @@ use super::messages::{AuthenticateRequest, AuthenticateResponse, TxnRequest};
 use super::retries::RequestSize;
 use super::upstream::Upstream;
 use crate::audit;
+use crate::login_policy::LoginReason;
 
 /// The result of looking up a token in the cluster.
 struct TokenOwner {
@@ -39,7 +40,7 @@ impl ApiState {
     pub(super) fn audit_denial(&self, user: &UserIdentity, address: SocketAddr, error: &EtcdError) {
         // `UserIdentity::Gate` means that the client presented neither a token nor a certificate.
         let is_anonymous =
-            *error == USER_EMPTY || (*error == INVALID_AUTH_TOKEN && *user == UserIdentity::Gate);
+            is_login_error(error) || (*error == INVALID_AUTH_TOKEN && *user == UserIdentity::Gate);
         let (kind, reason) = if *error == PERMISSION_DENIED {
             (AuditKind::Request, "an etcd request uses a key or lease without permission")
         } else if is_anonymous {
@@ -57,7 +58,23 @@ impl ApiState {
     }
 }
 
+fn is_login_error(error: &EtcdError) -> bool {
+    let reasons = [LoginReason::Configured, LoginReason::OtherHost, LoginReason::GateIsAdmin];
+    error.code == USER_EMPTY.code && reasons.into_iter().any(|reason| *error == login_error(reason))
+}
+
+/// The error for a client that must log in. It begins with etcd's own message.
+fn login_error(reason: LoginReason) -> EtcdError {
+    let Some(advice) = reason.advice() else { return USER_EMPTY };
+    EtcdError::new(USER_EMPTY.code, format!("{}. {advice}", USER_EMPTY.message))
+}
+
 impl CallContext {
+    /// Why this client is served only with a token or certificate, if it is.
+    fn login_reason(&self) -> Option<LoginReason> {
+        self.api.login_policy.reason(self.is_other_host, self.api.cluster.is_gate_admin())
+    }
+
     /// Creates a cluster client for the call's user, with a dedicated connection and no session.
     pub(super) async fn dedicated_client(&self) -> Result<AsyncClient, EtcdError> {
         Ok(self.api.upstreams.connect(&self.upstream().await?.auth))
@@ -73,8 +90,10 @@ impl CallContext {
         &self,
         consistency: Consistency,
     ) -> Result<Arc<Upstream>, EtcdError> {
-        if self.api.requires_login && self.user == UserIdentity::Gate {
-            return Err(USER_EMPTY);
+        if self.user == UserIdentity::Gate
+            && let Some(reason) = self.login_reason()
+        {
+            return Err(login_error(reason));
         }
         let needs_check = self.user.needs_token_check(&self.api.cluster);
         match self.api.upstreams.find(&self.user)?.filter(|_| !needs_check) {
@@ -182,7 +201,10 @@ impl CallContext {
     ) -> Result<AuthenticateResponse, EtcdError> {
         let TokenOwner { name: owner, is_auth_enabled } =
             self.look_up_token(token, consistency).await?;
-        if !is_auth_enabled && !self.api.requires_login {
+        // Some clients never ask again if they are told that they need no token. They would be
+        // locked out as soon as permissions are turned on.
+        let may_need_token = self.api.may_require_login_later && owner.as_ref() == Some(name);
+        if !is_auth_enabled && self.login_reason().is_none() && !may_need_token {
             return Err(AUTH_NOT_ENABLED);
         }
         if owner.as_ref() != Some(name) {
