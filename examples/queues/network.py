@@ -56,11 +56,12 @@ class RemoteNodes(Nodes):
 
 
 class Gate(ProcessGroup):
-    """A gate with default settings, which listens at the wildcard address of its host."""
+    """A gate without logins, which listens at the wildcard address of its host."""
 
     def __init__(self, nodes: Nodes, address: str, way: str) -> None:
         self.address = address
-        words = nodes.command("raft-gate", "--redis", f"0.0.0.0:{PORT}", "--etcd", "off")
+        words = nodes.command("raft-gate", "--redis", f"0.0.0.0:{PORT}", "--require-login=false")
+        words += ["--etcd", "0.0.0.0:2379" if way == "haproxy" else "off"]
         if way == "sentinel":
             words += ["--sentinel", f"0.0.0.0:{SENTINEL_PORT}", "--sentinel-on-redis-port", "no"]
         super().__init__(nodes.host, address, "ip", "netns", "exec", address, *words)

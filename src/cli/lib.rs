@@ -209,6 +209,7 @@ fn check_config(args: &CliArgs, output: &LineQueue) -> Result<u8, u8> {
     // If the reader closes the pipe, it has read enough.
     let _ = stdout().write_all(loaded.effective().as_bytes());
     secret_files::warn_if_exposed(&loaded, output);
+    loaded.gate_login_notes().iter().for_each(|note| output.print(note));
     if certificates::check_tls_files(&loaded, node.as_ref(), output) {
         Ok(exit::CLEAN)
     } else {

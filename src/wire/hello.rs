@@ -47,6 +47,8 @@ pub struct HelloTags {
     pub max_memory: Option<u64>,
     /// The name of the sender's state machine; `None` for the key-value store.
     pub state_machine: Option<String>,
+    /// Set by a gate that sends the requests of clients that haven't logged in.
+    pub anonymous_clients: Option<raft_model::AnonymousClients>,
     /// The sender's leader priority.
     pub priority: u16,
     /// The sender's cap on the cluster's feature level.

@@ -205,6 +205,13 @@ impl FrameReader {
         self.tags.max_memory
     }
 
+    /// What a gate has said about the anonymous clients that it serves over this connection.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn anonymous_clients(&self) -> Option<&raft_model::AnonymousClients> {
+        self.tags.anonymous_clients.as_ref()
+    }
+
     /// The window for receiving snapshots that the peer has advertised in the handshake.
     #[doc(hidden)]
     #[must_use]

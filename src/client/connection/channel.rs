@@ -201,6 +201,7 @@ impl Channel {
         let mut output = BytesMut::new();
         let user_certificate = handshake.auth.user_certificate;
         let mut tags = HelloTags { user_certificate, ..HelloTags::default() };
+        tags.anonymous_clients.clone_from(&handshake.auth.anonymous_clients);
         // Nodes compare only the hash of the cluster's first log entry, so the other fields are
         // placeholders.
         let to_history_id = |hash| HistoryId { hash, created_at: LogTime(0), restored: None };

@@ -293,7 +293,8 @@ impl<I: Io> Server<I> {
         let Some(connection) = self.connections.get(id) else { return };
         let client = client_id(id);
         let level = connection.max_feature_level;
-        let identity = connection.identity.clone();
+        let anonymous_clients = connection.reader.anonymous_clients();
+        let identity = connection.identity.clone().with_anonymous_clients(anonymous_clients);
         let address = connection.remote_addr.to_string();
         self.notify_driver(DriverInput::ClientConnected(client));
         self.notify_driver(DriverInput::ClientFeatureLevel { client, level });

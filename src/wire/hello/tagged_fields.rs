@@ -3,7 +3,7 @@
 //! Each field is a two-byte tag, a two-byte length and the value. identity.rs has the tags 9 to 16.
 
 use bytes::{BufMut, BytesMut};
-use raft_model::{ByteReader, CertificateId, DecodeError, SnapshotId};
+use raft_model::{AnonymousClients, ByteReader, CertificateId, DecodeError, SnapshotId};
 
 use super::{HelloTags, JoinRequest, PeerInfo, put_optional_cluster, read_optional_cluster};
 use crate::snapshot::SNAPSHOT_ID_BYTES;
@@ -44,6 +44,9 @@ const TAG_USER_CERTIFICATE: u16 = 19;
 
 /// Tags whether the sender serves every host without TLS.
 const TAG_SERVES_STRANGERS: u16 = 20;
+
+/// Tags the connection of a gate that serves anonymous clients.
+const TAG_ANONYMOUS_CLIENTS: u16 = 21;
 
 /// Tags the addresses from which the sender's host reaches the receiver.
 const TAG_SOURCE_ADDRESSES: u16 = 22;
@@ -114,6 +117,13 @@ pub(super) fn put_tagged_fields(peer_info: &PeerInfo, tags: &HelloTags, out: &mu
         out.put_u16_le(1);
         out.put_u8(serves_strangers.into());
     }
+    if let Some(clients) = &tags.anonymous_clients {
+        let mut encoded = Vec::new();
+        clients.encode(&mut encoded);
+        out.put_u16_le(TAG_ANONYMOUS_CLIENTS);
+        out.put_u16_le(encoded.len() as u16);
+        out.put_slice(&encoded);
+    }
     if let Some(sources) = tags.source_addresses {
         out.put_u16_le(TAG_SOURCE_ADDRESSES);
         out.put_u16_le(SourceAddresses::BYTES as u16);
@@ -167,6 +177,9 @@ pub(super) fn read_tagged_fields(
             }
             TAG_SERVES_STRANGERS => {
                 tags.serves_strangers = Some(value_reader.bool("serves strangers")?)
+            }
+            TAG_ANONYMOUS_CLIENTS => {
+                tags.anonymous_clients = Some(AnonymousClients::decode(&mut value_reader)?)
             }
             TAG_SOURCE_ADDRESSES => {
                 tags.source_addresses = Some(SourceAddresses::decode(&mut value_reader)?)
