@@ -6,18 +6,17 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# `Name` of [Cluster]. It is part of the names in certificates, and can't be changed later.
+# `Name` of [Cluster]. It is part of the names in certificates, and can't be changed later. With
+# tls.secretPrefix, leave it as it is: the name comes from `raft-ctl init`.
 clusterName: raft
 clusterDomain: cluster.local
 # "[::]" for pods with IPv6 addresses.
 listenAddress: 0.0.0.0
 
-# Keys of raft.ini by section, for nodes and gates. They override what the chart sets.
+# Keys of raft.ini by section, for nodes and gates. They override what the chart and raft.ini set.
 settings:
   Cluster:
     AutoJoin: true
-    # Set this once the cluster has formed.
-    # FormCluster: false
 
 node:
   # Before you lower this, remove the nodes with `raft-ctl members rm`.
@@ -82,6 +81,8 @@ archive:
   target: ""
   # A Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, and AWS_REGION or AWS_ENDPOINT_URL.
   envSecret: ""
+  # A Secret whose key `token` has the token of a user with the backup privilege.
+  tokenSecret: ""
   # How far back you can restore. If this is empty, the archive keeps its period, which is 7d for a new one.
   keep: ""
   # Public keys of age. Without any, the archive isn't encrypted.
@@ -105,9 +106,11 @@ archive:
   extraVolumes: []
   extraVolumeMounts: []
 
-# TLS for all connections to nodes. Set one of the two.
+# TLS for all connections to nodes. Set one of the three.
 tls:
-  # A Secret with the files of `raft-ctl tls init`, without ca.key.
+  # The Secret PREFIX-N has the files of the directory node-N, which `raft-ctl init` writes.
+  secretPrefix: ""
+  # A Secret with certificates from another CA: ca.pem, client.pem, client.key, node-N.pem and node-N.key.
   secretName: ""
   # An issuer of cert-manager that signs only for this cluster, such as {name: raft-ca}.
   issuerRef: {}

@@ -11,7 +11,7 @@ from scenarios.store import Etcd
 
 HOSTS = 5
 VOLUMES = 8
-MORE_CONTROLLERS = "statefulset,disruption,endpointslice,persistentvolume-binder,pvc-protection"
+MORE_CONTROLLERS = "statefulset,job,disruption,endpointslice,persistentvolume-binder,pvc-protection"
 CUSTOM_KINDS = {"Certificate": "cert-manager.io", "ServiceMonitor": "monitoring.coreos.com"}
 NEW_CERTIFICATE = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
 EXTENDED_USAGES = {"server auth": "serverAuth", "client auth": "clientAuth"}
@@ -100,6 +100,9 @@ class ControlPlane:
             files = {name: name for name in ["ca.crt", "tls.crt", "tls.key"]}
             self.add_secret(spec["secretName"], files)
 
-    def helm(self, *words):
+    def run(self, program, *words):
         home = f"HOME={self.directory}"
-        return self.store.run("env", home, "helm", "--kubeconfig=kubeconfig", *words)
+        return self.store.run("env", home, program, "--kubeconfig=kubeconfig", *words)
+
+    def helm(self, *words):
+        return self.run("helm", *words)

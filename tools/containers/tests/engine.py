@@ -8,7 +8,7 @@ import signal
 import subprocess
 import tempfile
 import unittest
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
@@ -66,6 +66,7 @@ class Spec:
     environment: dict[str, str] = field(default_factory=dict)
     # The host's directory for each path in the container.
     mounts: dict[str, Path] = field(default_factory=dict)
+    read_only_mounts: set[str] = field(default_factory=set)
     user_and_group: tuple[int, int] | None = None
 
 
@@ -85,7 +86,8 @@ class Container:
         words += ["--proc", ROOT / "proc", "--dev", ROOT / "dev"]
         for path, source in spec.mounts.items():
             os.makedirs(f"{ROOT}{path}", exist_ok=True)
-            words += ["--bind", source, f"{ROOT}{path}"]
+            option = "--ro-bind" if path in spec.read_only_mounts else "--bind"
+            words += [option, source, f"{ROOT}{path}"]
         # bwrap changes the user only in a user namespace, where no Secret would belong to root.
         words += [*self.with_environment, shutil.which("unshare"), *self.as_user]
         words += [f"--root={ROOT}", f"--wd={image['cwd']}", *(spec.command or image["args"])]
@@ -107,11 +109,15 @@ class Container:
 
     def find_process(self):
         """Returns the child of bwrap, once that has changed its root and its user."""
-        assert self.exit_code() is None, f"{self.program.name} has ended at once"
         parent = self.program.process.pid
-        for child in Path(f"/proc/{parent}/task/{parent}/children").read_text().split():
-            if "\nUid:\t0\t" not in Path(f"/proc/{child}/status").read_text():
-                return int(child)
+        # A job may be done already.
+        if self.exit_code() == 0:
+            return parent
+        assert self.exit_code() is None, f"{self.program.name} has failed at once"
+        with suppress(FileNotFoundError, ProcessLookupError):
+            for child in Path(f"/proc/{parent}/task/{parent}/children").read_text().split():
+                if "\nUid:\t0\t" not in Path(f"/proc/{child}/status").read_text():
+                    return int(child)
         return None
 
     def execute(self, *command):
@@ -121,6 +127,9 @@ class Container:
 
     def ctl(self, line):
         return self.execute("raft-ctl", "--timeout=30s", *line.split())
+
+    def log(self):
+        return (self.program.directory / f"{self.program.name}.log").read_text()
 
     def exit_code(self):
         return self.program.process.poll()
@@ -173,6 +182,17 @@ class Engine:
 def redis(container, *words):
     """Runs redis-cli outside of the container."""
     return run("redis-cli", "-e", "-h", container.address, *words).strip()
+
+
+def login(token):
+    """The options of redis-cli."""
+    return ["--no-auth-warning", "--pass", token]
+
+
+def wait_until_all_ask_for_bootstrap(nodes):
+    """Waits until each node has met an empty peer, and has refused to form a cluster with it."""
+    for node in nodes:
+        wait("a refusal", lambda node=node: "raft-ctl bootstrap" in node.log())
 
 
 class EngineTest(unittest.TestCase):

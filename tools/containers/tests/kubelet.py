@@ -5,6 +5,7 @@ It restarts no container, since none should fail, and probes more often than the
 
 import base64
 import os
+import signal
 import ssl
 import threading
 import urllib.request
@@ -70,6 +71,10 @@ class Pod:
         directory.chmod(0o2775)
         if secret := volume.get("secret"):
             self.write_secret(directory, secret, secret["defaultMode"])
+        if source := volume.get("configMap"):
+            data = self.api.call("GET", f"{CORE}/configmaps/{source['name']}")["data"]
+            for key, text in data.items():
+                (directory / key).write_text(text)
         if projected := volume.get("projected"):
             for source in projected["sources"]:
                 self.write_secret(directory, source["secret"], projected["defaultMode"])
@@ -93,6 +98,8 @@ class Pod:
         volumes = {volume["name"]: self.make_volume(volume) for volume in self.spec["volumes"]}
         for mount in self.definition["volumeMounts"]:
             spec.mounts[mount["mountPath"]] = volumes[mount["name"]]
+            if mount.get("readOnly"):
+                spec.read_only_mounts.add(mount["mountPath"])
         self.container = self.engine.start(self.name, spec)
 
     def passes(self, kind):
@@ -110,10 +117,10 @@ class Pod:
             return True
         return False
 
-    def report(self, is_ready):
+    def report(self, is_ready, phase="Running"):
         now = datetime.now(UTC).isoformat()
         ready = {"type": "Ready", "status": str(is_ready), "lastTransitionTime": now}
-        status = {"phase": "Running", "podIP": self.container.address, "conditions": [ready]}
+        status = {"phase": phase, "podIP": self.container.address, "conditions": [ready]}
         self.api.call("PATCH", f"{CORE}/pods/{self.name}/status", {"status": status})
 
     def probe_until_deleted(self):
@@ -126,14 +133,26 @@ class Pod:
                 self.report(is_ready)
             was_ready = is_ready
 
+    def run_job(self):
+        while self.container.exit_code() is None and not self.deleted.wait(POLL_SECONDS):
+            pass
+        code = self.container.stop(signal.SIGKILL)
+        self.report(False, "Failed" if code else "Succeeded")
+        self.deleted.wait()
+
     def run(self):
         self.start()
-        self.probe_until_deleted()
+        if self.spec["restartPolicy"] == "Never":
+            self.run_job()
+        else:
+            self.probe_until_deleted()
         if self.container.exit_code() is None:
             if hook := self.definition.get("lifecycle", {}).get("preStop"):
                 self.container.execute(*hook["exec"]["command"])
             expect(f"the exit code of {self.name}", self.container.stop(), 0)
-        self.api.call("DELETE", f"{CORE}/pods/{self.name}?gracePeriodSeconds=0")
+        # The API server removes the pod of a finished job without waiting for its kubelet.
+        if self.spec["restartPolicy"] != "Never":
+            self.api.call("DELETE", f"{CORE}/pods/{self.name}?gracePeriodSeconds=0")
 
 
 class Kubelet:

@@ -25,11 +25,65 @@ know whether there are any: under `helm template`, each run is an installation, 
 {{ join "," $nodes }}
 {{- end }}
 
-{{/* The whole configuration, as variables. `kubectl exec` gives them to raft-ctl, too. */}}
+{{/* The variables for `settings`, as JSON. */}}
+{{- define "raft.settings" -}}
+{{- $variables := dict -}}
+{{- range $section, $keys := .Values.settings -}}
+{{- range $key, $value := $keys -}}
+{{- $variable := regexReplaceAll "[^A-Z0-9]" (printf "RAFT_%s_%s" $section $key | upper) "_" -}}
+{{- /* toString would make 1e+06 of a million. */ -}}
+{{- $text := kindIs "string" $value | ternary $value (toJson $value) -}}
+{{- if and (eq $variable "RAFT_TLS_MODE") (eq $text "false") -}}
+{{- /* That is how YAML reads the word without quotes. */ -}}
+{{- $text = "off" -}}
+{{- end -}}
+{{- if not (kindIs "invalid" $value) -}}
+{{- $_ := set $variables $variable $text -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{ toJson $variables }}
+{{- end }}
+
+{{/* Not empty if the cluster has permissions from its first request, as it has with the raft.ini of `init`. */}}
+{{- define "raft.requiresPermissions" -}}
+{{- $default := empty .Values.tls.secretPrefix | ternary "false" "true" -}}
+{{- $switch := (include "raft.settings" . | fromJson).RAFT_CLUSTER_REQUIREPERMISSIONS | default $default -}}
+{{- if has (lower $switch) (list "true" "yes" "on" "1") -}}
+true
+{{- end -}}
+{{- end }}
+
+{{/* Not empty if the chart turns FormCluster off. A cluster in memory has no volumes, and must form after each outage. */}}
+{{- define "raft.bootstrapsOnRequest" -}}
+{{- $settings := include "raft.settings" . | fromJson -}}
+{{- $isInMemory := get $settings "RAFT_CLUSTER_STORAGECLASS" | lower | eq "inmemorystorage" -}}
+{{- if not (or $isInMemory $settings.RAFT_CLUSTER_FORMCLUSTER) -}}
+true
+{{- end -}}
+{{- end }}
+
+{{/*
+The configuration, as variables. `kubectl exec` gives them to raft-ctl, too. The defaults are here, since
+`helm upgrade --reuse-values` ignores a new values.yaml.
+*/}}
 {{- define "raft.environment" -}}
 {{- $variables := dict "RAFT_NODES" (include "raft.nodes" .) -}}
-{{- $_ := set $variables "RAFT_CLUSTER_NAME" .Values.clusterName -}}
-{{- $_ = set $variables "RAFT_CLUSTER_DATADIRECTORY" "/var/lib/raft" -}}
+{{- $_ := set $variables "RAFT_CLUSTER_DATADIRECTORY" "/var/lib/raft" -}}
+{{- if .Values.tls.secretPrefix -}}
+{{- $_ = set $variables "RAFT_CONFIG" "/etc/raft/tls/raft.ini" -}}
+{{- end -}}
+{{- /* The default name must not override that of `init --name`. */ -}}
+{{- if or (not .Values.tls.secretPrefix) (ne .Values.clusterName "raft") -}}
+{{- $_ = set $variables "RAFT_CLUSTER_NAME" .Values.clusterName -}}
+{{- end -}}
+{{- if include "raft.bootstrapsOnRequest" . -}}
+{{- $_ = set $variables "RAFT_CLUSTER_FORMCLUSTER" "false" -}}
+{{- end -}}
+{{- if include "raft.requiresPermissions" . -}}
+{{- $_ = set $variables "RAFT_CLUSTER_REQUIREPERMISSIONS" "true" -}}
+{{- $_ = set $variables "RAFT_GATE_REQUIRELOGIN" "true" -}}
+{{- end -}}
 {{- /* Unlike the address of a pod, this name is in the gates' certificate. */ -}}
 {{- $service := printf "%s.%s.svc:6379" (include "raft.name" .) .Release.Namespace -}}
 {{- $_ = set $variables "RAFT_GATE_SENTINELADDRESS" $service -}}
@@ -43,14 +97,7 @@ know whether there are any: under `helm template`, each run is an installation, 
 {{- $_ = set $variables "RAFT_TLS_MODE" "require" -}}
 {{- $_ = set $variables "RAFT_TLS_DIRECTORY" "/etc/raft/tls" -}}
 {{- end -}}
-{{- range $section, $keys := .Values.settings -}}
-{{- range $key, $value := $keys -}}
-{{- $variable := regexReplaceAll "[^A-Z0-9]" (printf "RAFT_%s_%s" $section $key | upper) "_" -}}
-{{- /* toString would make 1e+06 of a million. */ -}}
-{{- $_ = set $variables $variable (kindIs "string" $value | ternary $value (toJson $value)) -}}
-{{- end -}}
-{{- end -}}
-{{- range $variable, $value := $variables }}
+{{- range $variable, $value := include "raft.settings" . | fromJson | mergeOverwrite $variables }}
 - name: {{ $variable }}
   value: {{ quote $value }}
 {{- end }}

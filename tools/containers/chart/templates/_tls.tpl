@@ -1,10 +1,16 @@
 {{/* Not empty if the nodes have certificates. */}}
 {{- define "raft.hasTls" -}}
-{{- if and .Values.tls.secretName .Values.tls.issuerRef -}}
-{{- fail "set only one of tls.secretName and tls.issuerRef" -}}
-{{- else if or .Values.tls.secretName .Values.tls.issuerRef -}}
+{{- $sources := list .Values.tls.secretPrefix .Values.tls.secretName .Values.tls.issuerRef | compact -}}
+{{- if gt (len $sources) 1 -}}
+{{- fail "set only one of tls.secretPrefix, tls.secretName and tls.issuerRef" -}}
+{{- else if $sources -}}
 true
 {{- end -}}
+{{- end }}
+
+{{/* The Certificate that becomes the pods' client.pem: `host` has no rights, and `client` is the user admin. */}}
+{{- define "raft.podCertificate" -}}
+{{ include "raft.requiresPermissions" . | empty | ternary "client" "host" }}
 {{- end }}
 
 {{/* The Secret with the certificate that gates show their clients. */}}
@@ -21,41 +27,53 @@ those of all nodes: the pods of a StatefulSet have the same volumes, and a mount
 */}}
 {{- define "raft.tlsVolume" -}}
 {{- $root := first . -}}
-{{- $owners := list "client" -}}
+{{- $tls := $root.Values.tls -}}
+{{- $nodes := list -}}
 {{- if eq (last .) "node" -}}
-{{- range $index := until (int $root.Values.node.replicas) -}}
-{{- $owners = append $owners (printf "node-%d" (add1 $index)) -}}
-{{- end -}}
+{{- $nodes = untilStep 1 (add1 $root.Values.node.replicas | int) 1 -}}
 {{- end -}}
 - name: tls
   projected:
     # The programs refuse a key that everybody may read.
     defaultMode: {{ 0440 }}
     sources:
-      {{- with $root.Values.tls.secretName }}
+      {{- if $tls.issuerRef }}
       - secret:
-          name: {{ quote . }}
+          name: {{ include "raft.name" $root }}-{{ include "raft.podCertificate" $root }}-tls
+          items:
+            - {key: ca.crt, path: ca.pem}
+            - {key: tls.crt, path: client.pem}
+            - {key: tls.key, path: client.key}
+      {{- range $nodes }}
+      - secret:
+          name: {{ include "raft.name" $root }}-node-{{ . }}-tls
+          items:
+            - {key: tls.crt, path: node-{{ . }}.pem}
+            - {key: tls.key, path: node-{{ . }}.key}
+      {{- end }}
+      {{- else }}
+      {{- /* Every installation has node 1, so its directory supplies what all pods share. */}}
+      {{- $shared := $tls.secretName | default (print $tls.secretPrefix "-1") }}
+      - secret:
+          name: {{ quote $shared }}
           items:
             - {key: ca.pem, path: ca.pem}
-            {{- range $owners }}
-            - {key: {{ . }}.pem, path: {{ . }}.pem}
-            - {key: {{ . }}.key, path: {{ . }}.key}
+            - {key: client.pem, path: client.pem}
+            - {key: client.key, path: client.key}
+            {{- if $tls.secretPrefix }}
+            - {key: raft.ini, path: raft.ini}
             {{- end }}
       - secret:
-          name: {{ quote . }}
+          name: {{ quote $shared }}
           optional: true
           items:
             - {key: revoked.pem, path: revoked.pem}
-      {{- else }}
-      {{- range $owners }}
+      {{- range $nodes }}
       - secret:
-          name: {{ include "raft.name" $root }}-{{ . }}-tls
+          name: {{ $tls.secretName | default (print $tls.secretPrefix "-" .) | quote }}
           items:
-            - {key: tls.crt, path: {{ . }}.pem}
-            - {key: tls.key, path: {{ . }}.key}
-            {{- if eq . "client" }}
-            - {key: ca.crt, path: ca.pem}
-            {{- end }}
+            - {key: node-{{ . }}.pem, path: node-{{ . }}.pem}
+            - {key: node-{{ . }}.key, path: node-{{ . }}.key}
       {{- end }}
       {{- end }}
 {{- end }}

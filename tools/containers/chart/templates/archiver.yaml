@@ -17,6 +17,12 @@ spec:
       {{- include "raft.podMetadata" $component | nindent 6 }}
     spec:
       {{- include "raft.podSpec" $component | nindent 6 }}
+        {{- with .Values.archive.tokenSecret }}
+        - name: archive-token
+          secret:
+            secretName: {{ quote . }}
+            defaultMode: {{ 0440 }}
+        {{- end }}
       containers:
         - name: archive
           command:
@@ -24,6 +30,9 @@ spec:
             - backup
             - follow
             - {{ quote .Values.archive.target }}
+            {{- if .Values.archive.tokenSecret }}
+            - --token-file=/etc/raft/archive/token
+            {{- end }}
             {{- with .Values.archive.keep }}
             - {{ print "--keep=" . | quote }}
             {{- end }}
@@ -31,4 +40,9 @@ spec:
             - {{ print "--recipient=" . | quote }}
             {{- end }}
           {{- include "raft.container" $component | nindent 10 }}
+            {{- if .Values.archive.tokenSecret }}
+            - name: archive-token
+              mountPath: /etc/raft/archive
+              readOnly: true
+            {{- end }}
 {{- end }}

@@ -3,6 +3,9 @@
 {{- $suffix := printf "%s.raft.internal" .Values.clusterName }}
 {{- $client := dict "names" (list (print "user-admin." $suffix)) "usages" (list "client auth") }}
 {{- $certificates := dict "client" $client }}
+{{- if include "raft.podCertificate" . | eq "host" }}
+{{- $_ := set $certificates "host" (dict "names" (list (print "user-host." $suffix)) "usages" (list "client auth")) }}
+{{- end }}
 {{- range $index := until (int .Values.node.replicas) }}
 {{- $owner := printf "node-%d" (add1 $index) }}
 {{- $names := list (print $owner "." $suffix) }}
