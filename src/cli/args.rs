@@ -126,6 +126,11 @@ pub(crate) struct CliArgs {
     #[arg(long, hide = true, requires = "node")]
     pub(crate) one_of_all: bool,
 
+    /// Marks a child process whose supervisor runs the whole cluster, so that deleting the data
+    /// starts a new one
+    #[arg(long, hide = true, requires = "node")]
+    pub(crate) disposable: bool,
+
     // The name of the program's custom state machine. `None` for the key-value store.
     #[arg(skip)]
     pub(crate) machine_name: Option<&'static str>,

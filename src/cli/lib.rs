@@ -293,6 +293,7 @@ fn run_node(args: &CliArgs, open: OpenMachineFn<'_>, output: &LineQueue) -> Resu
         nodes_on_host,
         bootstrap_mode: args.bootstrap_mode(),
         restore_path: args.restore.clone(),
+        is_disposable: args.disposable,
         repair: (!args.no_repair).then_some(repair::repair_from_peers),
         is_terminal: daemon::stderr_is_terminal(),
         recorder: log.recorder(),

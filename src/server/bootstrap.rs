@@ -7,6 +7,9 @@
 //! With `--form` or `InMemoryStorage` a quorum is enough: the lowest voter that is up bootstraps
 //! the cluster, and each absent node gets a *vacancy*, a member slot without an incarnation.
 //!
+//! An unmounted volume looks like an empty directory. If that may be the cause, the node is on
+//! *hold*: it can still join a cluster, but bootstraps none until `raft-ctl bootstrap` requests it.
+//!
 //! A cluster is *undecided* until it commits an entry after the bootstrap entry, and until then a
 //! node may abandon it. So if two nodes bootstrap a cluster concurrently, one cluster yields to the
 //! other.
@@ -50,6 +53,11 @@ const LOCAL_JOIN_HINT: &str = "was started with --join, so it doesn't bootstrap 
 const PEER_JOIN_HINT: &str = "bootstraps the cluster, now that all nodes are up; if it doesn't, \
                               it was started with --join: start it without that flag";
 
+/// What to do about a node on hold.
+pub(crate) const HOLD_ADVICE: &str = "If the cluster had data, mount the volumes and restart the \
+                                      nodes, or start all with --restore. For a new, empty \
+                                      cluster, run `raft-ctl bootstrap`";
+
 /// What a node does if its data directory is empty.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum BootstrapMode {
@@ -87,6 +95,8 @@ pub(crate) struct BootstrapPlan {
     pub(crate) quorum_needs_form_flag: bool,
     /// Whether the node only waits to be added to a cluster, and never bootstraps one (`--join`).
     pub(crate) join_only: bool,
+    /// Why the node takes part in no bootstrap until an operator requests one, and what to do.
+    pub(crate) hold: Option<String>,
     /// The state machine's initial settings, encoded.
     pub(crate) settings: Vec<u8>,
     /// The snapshot from which the new cluster is restored.
@@ -142,6 +152,13 @@ impl Bootstrapper {
     pub(crate) const fn require_all_nodes(&mut self) {
         self.plan.quorum_suffices = false;
         self.needs_all_nodes = true;
+    }
+
+    /// Ends the hold of a node that wasn't started with `--join`. The operator has seen that all
+    /// nodes are empty, so the request doesn't cover a mere quorum.
+    pub(crate) fn release_hold(&mut self) {
+        (self.plan.hold, self.plan.join_only) = (None, false);
+        self.require_all_nodes();
     }
 
     pub(crate) fn on_connected(&mut self, member: Member, is_bootstrapped: bool, now: Time) {
@@ -231,7 +248,7 @@ impl Bootstrapper {
     /// The time at which [`Bootstrapper::try_bootstrap`] may return an entry even if no peer
     /// connects or disconnects.
     pub(crate) fn deadline(&self) -> Option<Time> {
-        let quorum_can_bootstrap = self.plan.quorum_suffices && !self.plan.join_only;
+        let quorum_can_bootstrap = self.plan.quorum_suffices && self.may_found();
         (quorum_can_bootstrap && self.has_quorum() && self.is_lowest_voter())
             .then(|| self.peers_changed_at + SETTLE_DELAY)
     }
@@ -302,9 +319,13 @@ impl Bootstrapper {
         self.plan.join_only || !self.rejections.is_empty()
     }
 
+    const fn may_found(&self) -> bool {
+        !self.plan.join_only && self.plan.hold.is_none()
+    }
+
     fn can_bootstrap(&self, now: Time) -> bool {
         let all_peers_empty = self.connected_peers.values().all(|peer| !peer.is_bootstrapped);
-        if self.plan.join_only || !all_peers_empty || !self.is_lowest_voter() {
+        if !self.may_found() || !all_peers_empty || !self.is_lowest_voter() {
             return false;
         }
         let all_connected = self.connected_peers.len() + 1 == self.plan.initial_members.len();
@@ -313,7 +334,11 @@ impl Bootstrapper {
     }
 
     /// A likely reason why the lowest voter that is up hasn't bootstrapped the cluster.
-    fn founder_hint(&self) -> Option<&'static str> {
+    fn founder_hint(&self) -> Option<&str> {
+        // With peers, the hold is the reason why the handshakes fail.
+        if self.plan.initial_members.len() == 1 && self.connected_peers.is_empty() {
+            return self.plan.hold.as_deref();
+        }
         if self.connected_peers.is_empty()
             || self.connected_peers.values().any(|peer| peer.is_bootstrapped)
         {

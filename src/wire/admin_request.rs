@@ -22,6 +22,7 @@ const TAG_ARCHIVER_REPORT: u8 = 72;
 const TAG_PEER_STATE: u8 = 73;
 const TAG_DATA_AGE: u8 = 74;
 const TAG_CERTIFICATES: u8 = 75;
+const TAG_BOOTSTRAP: u8 = 76;
 
 /// What follows `TAG_ARCHIVE`.
 const ARCHIVE_RESERVED: [u8; 17] = [0; 17];
@@ -80,6 +81,13 @@ pub enum AdminRequest {
     Certificates {
         /// Whether to list the certificates of the connected clients too.
         with_clients: bool,
+    },
+    /// Lets this process of an empty node take part in bootstrapping a cluster. The response is
+    /// empty if the node agrees or has a cluster already, and otherwise the reason why it refuses.
+    #[doc(hidden)]
+    Bootstrap {
+        /// Whether only to ask if the node would agree.
+        is_dry_run: bool,
     },
 }
 
@@ -157,6 +165,10 @@ impl AdminRequest {
                 out.put_u8(TAG_CERTIFICATES);
                 out.put_bool(*with_clients);
             }
+            AdminRequest::Bootstrap { is_dry_run } => {
+                out.put_u8(TAG_BOOTSTRAP);
+                out.put_bool(*is_dry_run);
+            }
             AdminRequest::Clients => out.put_u8(TAG_CLIENTS),
             AdminRequest::ObservedAddresses => out.put_u8(TAG_OBSERVED_ADDRESSES),
             AdminRequest::AnnounceGate(announcement) => {
@@ -200,6 +212,7 @@ impl AdminRequest {
             TAG_CERTIFICATES => {
                 AdminRequest::Certificates { with_clients: reader.bool("whether to list clients")? }
             }
+            TAG_BOOTSTRAP => AdminRequest::Bootstrap { is_dry_run: reader.bool("dry run")? },
             TAG_CLIENTS => AdminRequest::Clients,
             TAG_OBSERVED_ADDRESSES => AdminRequest::ObservedAddresses,
             TAG_ANNOUNCE_GATE => AdminRequest::AnnounceGate(GateAnnouncement::decode(&mut reader)?),
@@ -261,6 +274,7 @@ mod tests {
             requests.chain([AdminRequest::ArchiverReport(status), AdminRequest::PeerState]);
         let requests = requests
             .chain([AdminRequest::DataAge, AdminRequest::Certificates { with_clients: true }]);
+        let requests = requests.chain([AdminRequest::Bootstrap { is_dry_run: true }]);
         for request in requests.chain([None, Some("info,wire=debug"), Some("")].map(log_levels)) {
             let mut bytes = Vec::new();
             request.encode(&mut bytes);

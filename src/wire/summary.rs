@@ -284,6 +284,7 @@ impl MessageSummary {
             Ok(AdminRequest::PeerState) => "peer_state",
             Ok(AdminRequest::DataAge) => "data_age",
             Ok(AdminRequest::Certificates { .. }) => "certificates",
+            Ok(AdminRequest::Bootstrap { .. }) => "bootstrap",
             Ok(AdminRequest::AnnounceGate(_)) => "roster",
             Err(_) => return summary,
         };

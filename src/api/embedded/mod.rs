@@ -92,9 +92,12 @@ impl Options {
         }
     }
 
-    /// Creates options that read neither a file nor the environment. `nodes` lists the id and
+    /// Creates options without a raft.ini or `RAFT_` variables. `nodes` lists the id and
     /// `host:port` of every node, including the local `node`, which stores its data in `directory`.
     /// All other settings go into [`Options::set`].
+    ///
+    /// Unless all addresses are loopback addresses, the node records in `XDG_STATE_HOME` or
+    /// `~/.local/state` that it is a member, so that missing volumes never give a new cluster.
     pub fn without_file(
         node: u16,
         nodes: impl IntoIterator<Item = (u16, impl Into<String>)>,
@@ -196,6 +199,7 @@ impl<M> Node<M> {
         logging::route_events();
         let config_error = |text: String| NodeStoppedError::from(ExitReason::Configuration(text));
         let (loaded_config, overrides) = settings::load(&options).map_err(config_error)?;
+        let is_disposable = options.inline_config.as_ref().is_some_and(InlineConfig::is_loopback);
         let Options { config: config_path, node, join, access: auth, .. } = options;
         let local_node =
             raft_server::find_node(&loaded_config.config, &node).map_err(config_error)?.clone();
@@ -235,6 +239,7 @@ impl<M> Node<M> {
                 } else {
                     BootstrapMode::AllNodes
                 },
+                is_disposable,
                 repair: Some(raft_cli::repair::repair_from_peers),
                 // This callback runs as soon as the node is listening.
                 on_started: Box::new(move |banner| {

@@ -1,6 +1,7 @@
 //! Loads the settings of an embedded node, either from raft.ini and the environment or from the
 //! application alone.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::{env, iter};
 
@@ -20,6 +21,16 @@ pub(super) struct InlineConfig {
 }
 
 impl InlineConfig {
+    /// Whether the whole cluster is on this host, as in a test.
+    pub(super) fn is_loopback(&self) -> bool {
+        self.nodes.iter().filter_map(|(_, address)| address.parse::<Address>().ok()).all(
+            |address| {
+                address.host == "localhost"
+                    || address.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+            },
+        )
+    }
+
     /// Renders the nodes as a raft.ini, so that they are validated like a file.
     fn to_ini(&self) -> Result<String, String> {
         let mut node_list = "[Nodes]\n".to_owned();

@@ -10,6 +10,7 @@ use raft_ops::daemon::{self, LogFormat};
 
 use super::cluster_identity::ClusterIdentity;
 use crate::args::CliArgs;
+use crate::local_host::is_same_host;
 
 /// Overrides `ClusterId` in raft.ini.
 const CLUSTER_ID_VARIABLE: &str = "RAFT_CLUSTER_CLUSTERID";
@@ -32,6 +33,10 @@ impl LaunchPlan<'_> {
         let mut command = self.base_command(&env::current_exe()?);
         command.arg("--node").arg(node.id.to_string());
         command.args(args.all.then_some("--one-of-all"));
+        let nodes = &self.loaded.config.nodes;
+        let is_whole_cluster =
+            args.runs_cluster() && nodes.iter().all(|other| is_same_host(node, other));
+        command.args(is_whole_cluster.then_some("--disposable"));
         command.args(args.verbose.then_some("--verbose"));
         if self.is_terse {
             command.args(["--log", "error"]);

@@ -54,6 +54,14 @@ events! {
             => "waiting to bootstrap: {detail}";
         /// The node waits to be added to an existing cluster.
         WaitingToJoin "waiting_to_join" Info [detail: safe] => "waiting to join: {detail}";
+        /// The empty node bootstraps no cluster by itself, because its
+        /// [volume may be missing](../how-to/recovery.md#missing-volumes).
+        BootstrapOnHold "bootstrap_on_hold" Warn [detail: safe];
+        /// `raft-ctl bootstrap` has asked the empty node to bootstrap a cluster.
+        BootstrapRequested "bootstrap_requested" Info [detail: safe]
+            => "{detail} has requested a new cluster";
+        /// The host can't [remember](../how-to/recovery.md#missing-volumes) that the node is a member.
+        MemberNotRecorded "member_not_recorded" Warn [detail: safe];
         /// The node creates the bootstrap entry.
         Founding "founding" Info [detail: safe] => "bootstrapping {detail}";
         /// The node has accepted a bootstrap entry from another node.

@@ -82,6 +82,14 @@ impl BlankDirectory {
     ) -> Result<BootstrappedDirectory, StorageError> {
         (self.store_bootstrap)(bootstrap, epoch)
     }
+
+    /// Calls `callback` once the first entry is durable, before the node serves anyone.
+    pub(crate) fn on_bootstrap(self, callback: impl FnOnce() + 'static) -> BlankDirectory {
+        let store = self.store_bootstrap;
+        let store_bootstrap: Box<StoreBootstrapFn> =
+            Box::new(move |bootstrap, epoch| store(bootstrap, epoch).inspect(|_| callback()));
+        BlankDirectory { store_bootstrap, ..self }
+    }
 }
 
 /// A data directory with a log: its recovered state, and the workers that perform its I/O.

@@ -338,10 +338,7 @@ impl EventLoop {
             manager.set_watchdog_enabled(self.server.driver().is_some());
             manager.set_status(&match self.server.driver() {
                 Some(_) => format!("{} in term {term}", role.replace('_', "-")),
-                None if self.server.join_policy().plan().join_only => {
-                    "waiting for a cluster to add it".to_owned()
-                }
-                None => "waiting for the other nodes of a new cluster".to_owned(),
+                None => self.server.join_policy().describe_wait().to_owned(),
             });
         }
         manager.feed_watchdog();

@@ -6,6 +6,7 @@ pub(super) mod cut_off;
 mod directory_watcher;
 pub(super) mod event_loop;
 pub(super) mod fd_limit;
+mod member_record;
 pub(super) mod misplaced_data;
 pub(super) mod signals;
 pub(super) mod startup;

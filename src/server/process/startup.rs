@@ -18,6 +18,7 @@ use super::banner::{StartupBanner, durability_warnings};
 use super::certificates::{self, CertificateWatcher};
 use super::directory_watcher::DirectoryWatcher;
 use super::event_loop::{self, EventLoop, ReloadState};
+use super::member_record;
 use super::misplaced_data::MisplacedDataSearch;
 use super::signals::Signals;
 use super::startup_monitor::{StartupActivity, run_monitored};
@@ -51,6 +52,9 @@ pub struct StartOptions {
     pub bootstrap_mode: BootstrapMode,
     /// The snapshot file from which a new cluster is restored.
     pub restore_path: Option<PathBuf>,
+    /// Whether the whole cluster is an experiment on this host, so that deleting its data starts a
+    /// new one. Otherwise the host remembers that the node has been a member.
+    pub is_disposable: bool,
     /// Repairs a corrupt log from the peers. Without it, the node exits instead.
     pub repair: Option<RepairFn>,
     /// Whether standard error is a terminal. If so, the node prints a shutdown notice there.
@@ -81,6 +85,7 @@ impl StartOptions {
             overrides,
             bootstrap_mode: BootstrapMode::AllNodes,
             restore_path: None,
+            is_disposable: false,
             repair: None,
             is_terminal: false,
             recorder: EventRecorder::default(),
@@ -231,6 +236,7 @@ fn build_event_loop(
     let (listeners, addresses) = listen(&bind_address, bound_sockets)?;
     let listen_address = *addresses.first().expect("at least one address is bound");
     let banner = build_banner(&options, &node, &opened, listen_address);
+    let data_dir = member_record::guard_bootstrap(&mut options, &node, opened.data_dir);
     let reload = ReloadState {
         config_path: options.config_path,
         overrides: options.overrides,
@@ -256,10 +262,10 @@ fn build_event_loop(
         options.settings,
         credentials,
         options.local_id,
-        &opened.data_dir,
+        &data_dir,
         &options.bootstrap_mode,
     );
-    server.start(opened.data_dir)?;
+    server.start(data_dir)?;
     Ok(EventLoop { resources, server, directory_watcher })
 }
 

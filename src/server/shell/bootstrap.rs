@@ -54,6 +54,33 @@ impl<I: Io> Server<I> {
         Ok(())
     }
 
+    /// Handles `raft-ctl bootstrap` from the client on connection `id`. The error says why the node
+    /// refuses.
+    ///
+    /// An empty node has no users, so any certificate of the cluster suffices. Without TLS, so does
+    /// being admitted: such a client could as well pose as a peer, and offer a bootstrap entry.
+    pub(super) fn handle_bootstrap_request(
+        &mut self,
+        id: ConnectionId,
+        is_dry_run: bool,
+    ) -> Result<(), String> {
+        let connection = self.connections.get(id);
+        if self.tls.lacks_certificate(connection) {
+            return Err("it uses TLS, so the request needs a certificate of the cluster: pass \
+                        --ca and --cert"
+                .to_owned());
+        }
+        self.join_policy.check_bootstrap_request()?;
+        if !is_dry_run
+            && self.join_policy.release_hold(&mut self.phase)
+            && let Some(connection) = connection
+        {
+            let text = format!("the client at {}", connection.remote_addr);
+            self.logger.log(LogEvent::BootstrapRequested, &text);
+        }
+        Ok(())
+    }
+
     /// Logs why no leader can be elected: initial members were absent, or voters are unreachable.
     pub(super) fn log_missing_votes(&mut self) {
         let NodePhase::Serving(serving) = &self.phase else { return };

@@ -77,6 +77,8 @@ impl<I: Io> Server<I> {
                 }
                 Ok(report.encode())
             }
+            // The node has a cluster already.
+            AdminRequest::Bootstrap { .. } => Ok(Vec::new()),
             _ => self.io.handle_admin_request(admin_request),
         };
         // Add the statistics that only the shell has, and log a change of log levels.
@@ -147,8 +149,8 @@ impl<I: Io> Server<I> {
         lines
     }
 
-    /// Replies to a request while the node has no cluster. Only `ping`, `status`, `events` and
-    /// `certificates` succeed, and the last two are rejected for a token that the node can't verify.
+    /// Replies to a request while the node has no cluster. Only `ping`, `status` and a few admin
+    /// requests succeed, and the latter are rejected for a token that the node can't verify.
     pub(super) fn reply_before_bootstrap(&mut self, id: ConnectionId, request: &Request) -> Reply {
         let is_verified = self
             .connections
@@ -160,7 +162,7 @@ impl<I: Io> Server<I> {
                 Some(ReplyBody::Status(Box::new(self.status_before_bootstrap())))
             }
             RequestBody::Read { query, .. } if is_verified => {
-                self.handle_query_before_bootstrap(query)
+                self.handle_query_before_bootstrap(id, query)
             }
             _ => None,
         };
@@ -171,13 +173,20 @@ impl<I: Io> Server<I> {
         Reply { id: request.id, body }
     }
 
-    /// Responds to a query for the node's events or certificates. Returns `None` for any other query.
-    fn handle_query_before_bootstrap(&mut self, query: &[u8]) -> Option<ReplyBody> {
+    /// Returns `None` for a query that needs a cluster.
+    fn handle_query_before_bootstrap(
+        &mut self,
+        id: ConnectionId,
+        query: &[u8],
+    ) -> Option<ReplyBody> {
         let response = match AdminRequest::decode(query).ok()? {
             request @ AdminRequest::Events { .. } => self.io.handle_admin_request(&request).ok()?,
             // The node has no data yet, so no client depends on it.
             AdminRequest::Certificates { .. } => {
                 certificate_report(self.tls.credentials()).encode()
+            }
+            AdminRequest::Bootstrap { is_dry_run } => {
+                self.handle_bootstrap_request(id, is_dry_run).err().unwrap_or_default().into_bytes()
             }
             _ => return None,
         };

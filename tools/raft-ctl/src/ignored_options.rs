@@ -135,6 +135,7 @@ fn command_traits(command: &Command, global: &GlobalArgs) -> CommandTraits {
         Command::Lock(_) | Command::Elect(_) | Command::TransferLeader(_) => CHANGE,
         Command::History(_) | Command::Status(_) | Command::Health(_) | Command::Top(_) => ONLINE,
         Command::Metrics | Command::Wait(_) | Command::Ping(_) | Command::Hash(_) => ONLINE,
+        Command::Bootstrap => CommandTraits { node: Some("it needs all nodes"), ..CHANGE },
         Command::Outcome => CommandTraits { is_sequenced: true, ..READ },
         Command::Watch(args) => {
             let has_command = !args.command.is_empty();

@@ -73,10 +73,10 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<IniSettings>] = &[
         name: "FormCluster",
         default: KeyDefault::Text("True"),
         kind: ValueKind::Bool(|ini| &mut ini.form_cluster),
-        doc: "Allows nodes with empty data directories to bootstrap a new cluster. Turn it off \
-              once your cluster exists, so that nodes with [unmounted \
-              volumes](../how-to/recovery.md#missing-volumes) can't start a second one. `--restore` \
-              works either way.",
+        doc: "Empty nodes bootstrap a new cluster by themselves, unless their hosts \
+              [remember](../how-to/recovery.md#missing-volumes) an earlier one. With `False`, they \
+              always wait for `raft-ctl bootstrap`. Use that where nothing outlives the volume, as \
+              in a container. `--restore` works either way.",
     },
     KeySpec {
         name: "RequirePermissions",

@@ -28,6 +28,7 @@ fn plan(node_count: u16, quorum_suffices: bool) -> BootstrapPlan {
         quorum_suffices,
         quorum_needs_form_flag: true,
         join_only: false,
+        hold: None,
         settings: vec![7],
         restore_snapshot: None,
     }
@@ -171,6 +172,26 @@ fn joining_node_never_bootstraps_and_reports_rejections() {
         let missing = joining.missing_nodes();
         assert_eq!((missing.len(), missing[0].id), (1, id(3)));
     }
+}
+
+#[test]
+fn node_on_hold_bootstraps_only_on_request_and_with_all_nodes() {
+    let on_hold = |node_count| {
+        let plan = BootstrapPlan { hold: Some("mount it".to_owned()), ..plan(node_count, true) };
+        Bootstrapper::new(member(1), plan, Time::ZERO)
+    };
+    let mut alone = on_hold(1);
+    assert!(try_bootstrap_at(&alone, 60_000).is_none());
+    assert_eq!((alone.deadline(), alone.missing_nodes()[0].why.as_str()), (None, "mount it"));
+    alone.release_hold();
+    assert!(try_bootstrap_at(&alone, 60_000).is_some());
+
+    let mut founder = on_hold(3);
+    founder.release_hold();
+    founder.on_connected(member(2), false, Time::ZERO);
+    assert!(try_bootstrap_at(&founder, 60_000).is_none(), "even with --form");
+    founder.on_connected(member(3), false, Time::ZERO);
+    assert!(try_bootstrap_at(&founder, 60_000).is_some());
 }
 
 #[test]

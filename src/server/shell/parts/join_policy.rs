@@ -11,7 +11,7 @@ use raft_wire::{HelloRejection, IdentityTags, JoinRequest};
 
 use super::phase::NodePhase;
 use super::settings::NodeSettings;
-use crate::bootstrap::{BootstrapMode, BootstrapPlan, InitialMember};
+use crate::bootstrap::{BootstrapMode, BootstrapPlan, HOLD_ADVICE, InitialMember};
 use crate::connections::handshake::{HandshakeError, reject};
 use crate::data::restore::RestoreInfo;
 use crate::driver::MachineType;
@@ -33,8 +33,7 @@ pub(crate) struct JoinPolicy {
     seed_address: Option<Address>,
     /// Whether empty nodes become members without an operator.
     auto_join: bool,
-    /// Whether the node may take part in bootstrapping a new cluster if it is empty.
-    can_bootstrap: bool,
+    has_join_flag: bool,
     /// The node whose data this host has, if raft.ini now gives the host another id.
     previous_id: Option<NodeId>,
     /// Whether this node has seen a cluster that was restored from the `--restore` file.
@@ -55,16 +54,20 @@ impl JoinPolicy {
             BootstrapMode::Join(seed_address) => seed_address.clone(),
             _ => None,
         };
-        // A node that restores a backup may always bootstrap.
-        let can_bootstrap = settings.ini.form_cluster || restore_info.is_some();
         let mut plan = build_bootstrap_plan(settings.config(), mode, restore_info, machine_type);
-        plan.join_only |= !can_bootstrap;
+        plan.hold.clone_from(&settings.bootstrap_hold);
+        // A node that restores a backup may always bootstrap.
+        if !settings.ini.form_cluster && restore_info.is_none() {
+            let id = local_member.id;
+            plan.hold = Some(format!("FormCluster is off at node {id}. {HOLD_ADVICE}"));
+            plan.join_only = true;
+        }
         JoinPolicy {
             local_member,
             plan,
             seed_address,
             auto_join: settings.ini.auto_join,
-            can_bootstrap,
+            has_join_flag: matches!(mode, BootstrapMode::Join(_)),
             previous_id: settings.previous_id,
             has_seen_restored_cluster: false,
             auto_join_record: None,
@@ -116,24 +119,54 @@ impl JoinPolicy {
         Some(JoinRequest { is_voter: node.role == Role::Voter, cluster: self.plan.cluster_id })
     }
 
-    /// Prevents this empty node from counting towards a new cluster if raft.ini forbids
-    /// bootstrapping, or if the node is empty only because it was renumbered.
+    /// Prevents this empty node from counting towards a new cluster if it is on hold, or if it is
+    /// empty only because it was renumbered.
     pub(crate) fn check_can_bootstrap(&self, phase: &NodePhase) -> Result<(), HandshakeError> {
-        let local_id = self.local_member.id;
-        let text = match self.previous_id {
-            _ if !phase.is_bootstrapping() => return Ok(()),
-            Some(previous_id) => format!(
-                "both nodes are empty, but the host of node {local_id} has the data of node \
-                 {previous_id}: give the hosts their previous ids in raft.ini or RAFT_NODES. For a \
-                 new cluster, move that data away, and restart node {local_id}"
-            ),
-            None if self.can_bootstrap => return Ok(()),
-            None => format!(
-                "both nodes are empty, and FormCluster is off at node {local_id}: mount the \
-                 volumes and restart the nodes, or start all with --restore"
-            ),
-        };
-        Err(reject(HelloRejection::WRONG_NODES, text))
+        if !phase.is_bootstrapping() {
+            return Ok(());
+        }
+        let reason = self.describe_renumbering().or_else(|| self.plan.hold.clone());
+        let Some(reason) = reason else { return Ok(()) };
+        Err(reject(HelloRejection::WRONG_NODES, format!("both nodes are empty, but {reason}")))
+    }
+
+    fn describe_renumbering(&self) -> Option<String> {
+        let (local_id, previous_id) = (self.local_member.id, self.previous_id?);
+        Some(format!(
+            "the host of node {local_id} has the data of node {previous_id}: give the hosts their \
+             previous ids in raft.ini or RAFT_NODES. For a new cluster, move that data away, and \
+             restart node {local_id}"
+        ))
+    }
+
+    /// Fails with the reason if even an operator's request can't make this node bootstrap.
+    pub(crate) fn check_bootstrap_request(&self) -> Result<(), String> {
+        if self.has_join_flag {
+            return Err("it was started with --join: restart it without that flag".to_owned());
+        }
+        self.describe_renumbering().map_or(Ok(()), Err)
+    }
+
+    /// Lets this process bootstrap a cluster. Returns whether it was on hold.
+    pub(crate) fn release_hold(&mut self, phase: &mut NodePhase) -> bool {
+        let NodePhase::Bootstrapping(state) = phase else { return false };
+        let was_on_hold = self.plan.hold.take().is_some();
+        if was_on_hold {
+            self.plan.join_only = false;
+            state.bootstrapper.release_hold();
+        }
+        was_on_hold
+    }
+
+    /// Describes what an empty node is waiting for, for the service manager.
+    pub(crate) const fn describe_wait(&self) -> &'static str {
+        if self.has_join_flag {
+            "waiting for a cluster to add it"
+        } else if self.plan.hold.is_some() {
+            "no data: waiting for its volume, its cluster, or `raft-ctl bootstrap`"
+        } else {
+            "waiting for the other nodes of a new cluster"
+        }
     }
 
     /// Returns the address hashes with which an empty node indicates its intended cluster. The
@@ -227,6 +260,7 @@ fn build_bootstrap_plan(
             && (*mode == BootstrapMode::Quorum || !quorum_needs_form_flag),
         quorum_needs_form_flag,
         join_only: matches!(mode, BootstrapMode::Join(_)),
+        hold: None,
         settings,
         restore_snapshot: restore_info.map(|restore_info| restore_info.id),
     }

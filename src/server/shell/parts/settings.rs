@@ -40,6 +40,8 @@ pub struct NodeSettings {
     pub(crate) unsupported_file_system: Option<FileSystemType>,
     /// The node whose data this host has, if raft.ini now gives the host another id.
     pub(crate) previous_id: Option<NodeId>,
+    /// Why the host doesn't let this empty node bootstrap a cluster by itself, and what to do.
+    pub(crate) bootstrap_hold: Option<String>,
 }
 
 impl NodeSettings {
@@ -52,6 +54,7 @@ impl NodeSettings {
             fd_warning: None,
             unsupported_file_system: None,
             previous_id: None,
+            bootstrap_hold: None,
         }
     }
 

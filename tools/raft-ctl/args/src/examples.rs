@@ -49,6 +49,7 @@ pub const EXAMPLES: &[&str] = &[
     "session ls",
     "session close job",
     "outcome --client-id job --seq 2",
+    "bootstrap --timeout 5m",
     "members ls",
     "members add 10.0.0.4:3111",
     "members rm 4",

@@ -15,7 +15,7 @@ const GROUPS: &[(&str, &str)] = &[
         "status log bench health events explain top ui history du meta ping metrics report check",
     ),
     ("Locks and sessions", "lock elect session outcome"),
-    ("Manage", "init host members transfer-leader wait user role tls log-level"),
+    ("Manage", "init bootstrap host members transfer-leader wait user role tls log-level"),
     ("Backup", "snapshot backup export import"),
     ("Repair", "hash repair recover"),
     ("Shell", "shell completions man"),

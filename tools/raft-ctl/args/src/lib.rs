@@ -313,6 +313,15 @@ pub enum Command {
     /// nothing is written. A host that is given by name listens on all IPv4 addresses; for IPv6,
     /// change its Listen to ::.
     Init(InitArgs),
+    /// Make empty nodes bootstrap a new cluster, once
+    ///
+    /// Empty nodes wait for this if FormCluster is off, or if their host has been a member before.
+    /// If the cluster had data, mount its volumes or restore a backup instead.
+    ///
+    /// Waits until all nodes are up, for up to --timeout (30s for this command). If any node is in
+    /// a cluster already, nothing is changed, and the exit code is 0 too. A node forgets the
+    /// request when it restarts. With TLS, any certificate of the cluster may send it.
+    Bootstrap,
     /// Write the directory for an added or replaced host
     #[command(subcommand)]
     Host(HostCommand),

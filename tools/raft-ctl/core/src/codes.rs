@@ -150,6 +150,8 @@ codes! {
         "The members have changed since the command read them."
     NoLiveQuorum "no_live_quorum" SafetyCheck "refused"
         "Too few of the new voters are up."
+    BootstrapRefused "bootstrap_refused" SafetyCheck "refused"
+        "A node can't take part in a requested bootstrap; nothing was changed."
     UsedBefore "used_before" SafetyCheck "refused"
         "The node was a member before and was removed."
     WrongCluster "wrong_cluster" SafetyCheck "refused"

@@ -1,5 +1,6 @@
 //! Dispatches a parsed command line to its subcommand.
 
+mod bootstrap;
 mod closed_pipe;
 mod comparisons;
 mod descendants;
@@ -108,6 +109,7 @@ pub(crate) fn run(
         Command::Explain(args) => explain::run(args, cli.global, out),
         Command::Report(args) => report::run(args, cli.global, out),
         Command::Init(args) => tls::hosts::run_init(args, &cli.global, out),
+        Command::Bootstrap => bootstrap::run(&context()?, out),
         Command::Host(command) => tls::hosts::run_host(command, &cli.global, out),
         Command::Tls(command) => tls::run(command, &cli.global, out),
         Command::Shell(args) => shell::run(args, &cli.global),

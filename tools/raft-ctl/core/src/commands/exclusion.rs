@@ -106,7 +106,7 @@ impl ClusterStatus {
             format!(
                 "the nodes are in different clusters: {}. Delete nothing. If a cluster was formed \
                  while volumes were missing, stop its nodes, move their directories away, mount the \
-                 volumes, and start them with FormCluster = False",
+                 volumes, and start them again",
                 descriptions.join("; ")
             )
         })
