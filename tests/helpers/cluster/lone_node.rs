@@ -71,6 +71,7 @@ pub fn start_with_config(
     let node_thread = thread::spawn(move || {
         run(StartOptions {
             bootstrap_mode,
+            is_disposable: true,
             on_started: Box::new(move |banner| {
                 address_tx.send(banner.listen_address).expect("the test is waiting for the address")
             }),

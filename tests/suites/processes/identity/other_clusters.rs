@@ -76,6 +76,7 @@ fn assert_clusters_do_not_merge(spec: &ClusterSpec) {
     cluster.node(1).shut_down();
     cluster.start_node(1);
     restart_without_volumes(&mut cluster, &[]);
+    cluster.ctl("bootstrap");
     cluster.client().put_until_acked("stray", "value");
     make_leader(&cluster, 2);
     restart_with_volume(&mut cluster, 1);
@@ -116,6 +117,7 @@ fn corrupt_node_is_not_repaired_from_another_cluster() {
         ..ClusterSpec::DEFAULT
     });
     restart_without_volumes(&mut cluster, &[]);
+    cluster.ctl("bootstrap");
     make_leader(&cluster, 2);
     fs::remove_dir_all(cluster.data_directory(1).join("log")).unwrap();
     restart_with_volume(&mut cluster, 1);

@@ -5,3 +5,4 @@ pub(crate) mod bootstrap;
 pub(crate) mod failover;
 mod faults;
 pub(crate) mod members;
+mod missing_volumes;

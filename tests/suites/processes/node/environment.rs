@@ -20,6 +20,7 @@ fn nodes_gate_and_ctl_run_without_config_file() {
     let with_env = |mut command: Command, line: &str| {
         command.current_dir(cluster.directory()).args(line.split(' '));
         command.env("RAFT_NODES", &node_list).env("RAFT_CLUSTER_NAME", "test");
+        command.env("XDG_STATE_HOME", cluster.directory().join("state"));
         command
     };
     let start_node = |id: u16| -> Process {
