@@ -31,8 +31,8 @@ class Image(EngineTest):
     def test_it_serves_without_root_and_keeps_its_data_in_the_volume(self):
         spec = Spec(mounts={DATA: self.engine.volume("data", DATA)})
         first = self.engine.start("single", spec)
-        retry("a user", lambda: first.ctl("user add app"))
-        token = first.ctl("user token app").strip()
+        retry("a user", lambda: first.ctl("-e 127.0.0.1:3111 user add app"))
+        token = first.ctl("-e 127.0.0.1:3111 user token app").strip()
         app = login(token)
         script = "return redis.call('set', KEYS[1], 6 * 7)"
         retry("a script", lambda: redis(first, *app, "eval", script, "1", "answer"))

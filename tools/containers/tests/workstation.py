@@ -38,6 +38,7 @@ class Workstation:
         self.engine = engine
         self.directory = engine.directory / "workstation"
         self.directory.mkdir()
+        engine.directory.chmod(0o711)
         os.chown(self.directory, USER, USER)
         self.namespace = f"workstation{next(HOST_NUMBERS)}"
         ip(f"netns add {self.namespace}")

@@ -54,11 +54,15 @@ true
 {{- end -}}
 {{- end }}
 
-{{/* Not empty if the chart turns FormCluster off. A cluster in memory has no volumes, and must form after each outage. */}}
+{{/*
+Not empty if the chart turns FormCluster off, and bootstraps with a Job. A cluster in memory must form after each
+outage, and whoever has turned FormCluster off in `settings` wants no new cluster at all.
+*/}}
 {{- define "raft.bootstrapsOnRequest" -}}
 {{- $settings := include "raft.settings" . | fromJson -}}
 {{- $isInMemory := get $settings "RAFT_CLUSTER_STORAGECLASS" | lower | eq "inmemorystorage" -}}
-{{- if not (or $isInMemory $settings.RAFT_CLUSTER_FORMCLUSTER) -}}
+{{- $isOff := list "false" "no" "off" "0" | has (get $settings "RAFT_CLUSTER_FORMCLUSTER" | lower) -}}
+{{- if not (or $isInMemory $isOff) -}}
 true
 {{- end -}}
 {{- end }}
