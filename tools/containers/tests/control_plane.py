@@ -49,11 +49,11 @@ class ControlPlane:
             self.add_volume(f"volume-{number}")
         for kind in CUSTOM_KINDS:
             self.define(kind)
-        start_controllers(self.store, self.api)
+        # On a loaded machine, the controllers would lose their lease, and exit.
+        options = ["--leader-elect=false", f"--controllers={MORE_CONTROLLERS}"]
+        start_controllers(self.store, self.api, *options)
         options = ["--kubeconfig=kubeconfig", "--secure-port=0", "--leader-elect=false"]
         self.store.start("scheduler", "kube-scheduler", *options)
-        options += [f"--controllers={MORE_CONTROLLERS}"]
-        self.store.start("more-controllers", "kube-controller-manager", *options)
         retry("the controllers", lambda: self.api.read("GET", f"{CORE}/serviceaccounts/default"))
 
     def add_host(self, name):

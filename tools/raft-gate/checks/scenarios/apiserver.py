@@ -53,7 +53,7 @@ def start_apiserver(store: Store, *options: str) -> Web:
     return api
 
 
-def start_controllers(store: Store, api: Web) -> None:
+def start_controllers(store: Store, api: Web, *options: str) -> None:
     cluster = {"server": f"https://127.0.0.1:{api.port}", "certificate-authority": "apiserver.pem"}
     config = {
         "apiVersion": "v1",
@@ -70,6 +70,7 @@ def start_controllers(store: Store, api: Web) -> None:
         "--kubeconfig=kubeconfig",
         "--secure-port=0",
         "--controllers=deployment,replicaset,serviceaccount,garbagecollector",
+        *options,
     )
 
 
