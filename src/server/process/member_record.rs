@@ -47,11 +47,16 @@ pub(super) fn guard_bootstrap(
         return data_dir;
     };
     let is_joining = matches!(options.bootstrap_mode, BootstrapMode::Join(_));
-    if is_needed && blank.restore_info.is_none() {
-        options.settings.bootstrap_hold = record.hold_reason();
-    }
-    if let Some(detail) = options.settings.bootstrap_hold.as_deref().filter(|_| !is_joining) {
-        log_event!(LogEvent::BootstrapOnHold; detail);
+    if is_needed
+        && blank.restore_info.is_none()
+        && let Some((reason, evidence)) = record.hold_reason()
+    {
+        // Peers and clients repeat this for each pair of nodes, so only the log gets the evidence.
+        options.settings.bootstrap_hold = Some(format!("{reason}. {HOLD_ADVICE}"));
+        if !is_joining {
+            let detail = format!("{reason}: {evidence}. {HOLD_ADVICE}");
+            log_event!(LogEvent::BootstrapOnHold; detail);
+        }
     }
     DataDirectory::Blank(blank.on_bootstrap(move || record.write_or_warn(is_needed)))
 }
@@ -156,22 +161,15 @@ impl MemberRecord {
         paths.find(|path| path.symlink_metadata().is_ok())
     }
 
-    /// Returns why an empty node must not bootstrap a cluster by itself, and what to do.
-    fn hold_reason(&self) -> Option<String> {
+    /// Returns why an empty node must not bootstrap a cluster by itself, and the evidence for that.
+    fn hold_reason(&self) -> Option<(String, String)> {
         let (id, data_directory) = (self.id, self.data_directory.display());
-        let reason = match self.find() {
-            Some(path) => format!(
-                "node {id} has been a member before, according to {}, and has no data in \
-                 {data_directory}",
-                path.display()
-            ),
-            None => {
-                let problem =
-                    self.in_first_place(|_, temporary| fs::remove_file(temporary)).err()?;
-                format!("node {id} can't tell whether this is its first start: {problem}")
-            }
-        };
-        Some(format!("{reason}. {HOLD_ADVICE}"))
+        if let Some(path) = self.find() {
+            let evidence = format!("{} says so, but {data_directory} is empty", path.display());
+            return Some((format!("node {id} has been a member before"), evidence));
+        }
+        let problem = self.in_first_place(|_, temporary| fs::remove_file(temporary)).err()?;
+        Some((format!("node {id} can't tell whether this is its first start"), problem))
     }
 
     fn write(&self) -> Result<(), String> {

@@ -317,6 +317,12 @@ impl Cluster {
         self.directory.path().join("data").join(id.to_string())
     }
 
+    /// Makes the host forget that nodes were members, so that empty ones bootstrap a new cluster.
+    pub fn remove_member_records(&self) {
+        let directory = self.directory().join("raft.ini.state");
+        fs::remove_dir_all(directory).expect("failed to remove the member records");
+    }
+
     /// The host and port of node `id`.
     pub fn address(&self, id: u16) -> (IpAddr, u16) {
         (self.host, self.ports[usize::from(id) - 1])

@@ -291,6 +291,7 @@ fn watches_end_after_compaction_and_in_a_new_cluster() {
     let options = Options { patient: false, ..options };
     let mut watch = Watch::open(options, KeyRange::all(), None).expect("the node is up");
     cluster.node(1).kill();
+    cluster.remove_member_records();
     cluster.start_node_with(1, &["--data", "other"]);
     cluster.wait_for_leader();
     let end = watch.next(Duration::from_secs(60));

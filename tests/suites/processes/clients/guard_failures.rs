@@ -126,6 +126,7 @@ fn ctl_that_exits_in_an_outage_frees_the_lock_afterwards() {
 
 fn replace_cluster(cluster: &mut Cluster) {
     cluster.node(1).kill();
+    cluster.remove_member_records();
     cluster.start_node_with(1, &["--data", "restored"]);
     cluster.wait_for_leader();
 }

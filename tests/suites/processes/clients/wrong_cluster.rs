@@ -23,6 +23,7 @@ const CLUSTER_ID: &str = "00112233445566778899aabbccddeeff";
 /// Restarts the only node at the same address, with `directory` as its data directory.
 fn restart_with_directory(cluster: &mut Cluster, directory: &str) {
     cluster.node(1).kill();
+    cluster.remove_member_records();
     cluster.start_node_with(1, &["--data", directory]);
     cluster.wait_for_leader();
 }
@@ -71,6 +72,7 @@ fn client_is_pinned_to_cluster_bootstrapped_after_it_connected() {
     for id in cluster.ids() {
         cluster.node(id).kill();
     }
+    cluster.remove_member_records();
     for id in cluster.ids() {
         cluster.start_node_with(id, &["--data", &format!("staging-{id}")]);
     }

@@ -170,6 +170,7 @@ fn stale_reads_follow_a_cluster_that_went_back_to_an_older_log() {
     ids.into_iter().for_each(|id| cluster.node(id).kill());
     wait_until("a failed probe", || count("cluster_waits") > outages);
     let recoveries = count("cluster_serves");
+    cluster.remove_member_records();
     for id in ids {
         cluster.start_node_with(id, &["--data", &format!("older{id}")]);
     }

@@ -103,7 +103,7 @@ fn two_wiped_nodes_of_three_wait_until_one_directory_is_restored() {
     fs::rename(cluster.data_directory(2), &unmounted_dir).unwrap();
     kill_and_wipe(&mut cluster, 1);
     // New hosts don't know that these nodes have been members.
-    fs::remove_dir_all(cluster.directory().join("raft.ini.state")).unwrap();
+    cluster.remove_member_records();
 
     cluster.start_node_with(1, &["--form"]);
     cluster.node(1).expect_exit(78, &["--form doesn't work with AutoJoin"]);

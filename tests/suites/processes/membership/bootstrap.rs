@@ -246,7 +246,7 @@ fn renumbered_hosts_do_not_bootstrap_an_empty_cluster() {
     // Follow the advice for a new cluster.
     fs::rename(cluster.data_directory(2), cluster.directory().join("old"))
         .expect("failed to move the directory");
-    fs::remove_dir_all(cluster.directory().join("raft.ini.state")).unwrap();
+    cluster.remove_member_records();
     for id in [1, 3] {
         cluster.node(id).kill();
         cluster.start_node_with(id, &["--form"]);

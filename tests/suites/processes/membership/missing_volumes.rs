@@ -42,7 +42,7 @@ fn former_members_wait_for_their_volumes_or_a_request() {
     unmount(&cluster, "beneath");
     fs::rename(cluster.directory().join("volume"), cluster.directory().join("data")).unwrap();
     // Release 0.13 has left no records, so a member must write its own when it starts.
-    fs::remove_dir_all(cluster.directory().join("raft.ini.state")).unwrap();
+    cluster.remove_member_records();
     cluster.start_all();
     cluster.wait_until_all_respond();
     assert_contains(&cluster.ctl("bootstrap"), &["exists already; nothing was changed"]);
@@ -111,8 +111,9 @@ fn record_goes_to_the_home_directory_or_else_every_bootstrap_needs_a_request() {
     cluster.wait_for_leader();
     node.kill();
     unmount(&cluster, "second");
-    let _node = start_with_home(&cluster, "home");
-    wait_for_pending_reason(&cluster, 1, "home/.local/state/raft/member-1-");
+    let mut node = start_with_home(&cluster, "home");
+    node.wait_for_output("home/.local/state/raft/member-1-");
+    wait_for_pending_reason(&cluster, 1, WAS_MEMBER);
 }
 
 #[test]

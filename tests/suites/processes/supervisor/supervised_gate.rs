@@ -144,6 +144,7 @@ fn assert_gate_follows_its_node(spec: &ClusterSpec) {
     host.cluster.client().put_until_acked("owner", "payments");
     host.cluster.wait_for_convergence();
     host.cluster.stop_all(Signal::KILL);
+    host.cluster.remove_member_records();
     for id in host.cluster.ids() {
         host.cluster.start_node_with(id, &["--data", &format!("unmounted-{id}")]);
     }
