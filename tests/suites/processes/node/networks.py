@@ -92,6 +92,8 @@ def write_config(host: str, extra: str = "", file: str = "raft.ini") -> None:
     for node in NODES:
         text += f"[Node.N{node}]\nHost = {host.format(node)}\nPort = {PORT}\n{extra}\n"
     Path(file).write_text(text)
+    # The new data directory is for a new cluster.
+    sh(f"rm -rf {file}.state")
 
 
 def start(name: str, command: str) -> None:
