@@ -17,7 +17,7 @@ use raft_net::tls::TlsFiles;
 use raft_ops::config::TlsMode;
 use raft_server::{ExitReason, PeerConnection, StartupRepair};
 use raft_storage::{LogProvider, PeerLineage, RemoteLog};
-use raft_wire::{AdminRequest, LogPage, LogRequest, PeerState};
+use raft_wire::{AdminRequest, HelloRejection, LogPage, LogRequest, PeerState};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -39,7 +39,9 @@ pub fn repair_from_peers(
             )
             .map_err(|error| ExitReason::Configuration(error.to_string()))?,
     };
-    repair.run(open_error, &|address| connect(address, &auth))
+    repair.run(open_error, &|address, cluster, member| {
+        connect(address, &auth.clone().member(cluster, member))
+    })
 }
 
 fn connect(address: &str, auth: &ClientAuth) -> PeerConnection {
@@ -52,17 +54,22 @@ fn connect(address: &str, auth: &ClientAuth) -> PeerConnection {
     };
     let status = match new_client(CONNECT_TIMEOUT).status() {
         Ok(status) => status,
-        Err(ClientError::Refused(rejection))
-            if matches!(
-                rejection.reason,
-                RejectionReason::Door { .. } | RejectionReason::Node { .. }
-            ) =>
-        {
+        Err(ClientError::Refused(rejection)) if may_be_member(&rejection.reason) => {
             return Ok(Err(rejection.to_string()));
         }
         Err(client_error) => return Err(describe_client_error(client_error)),
     };
     Ok(Ok((Box::new(RepairClient::new(address.to_owned(), new_client(REQUEST_TIMEOUT))), status)))
+}
+
+/// Whether a node that rejects the repair for this reason may belong to the cluster.
+fn may_be_member(reason: &RejectionReason) -> bool {
+    match reason {
+        RejectionReason::Door { code, .. } => {
+            !matches!(*code, HelloRejection::WRONG_CLUSTER | HelloRejection::STRANGER)
+        }
+        reason => matches!(reason, RejectionReason::Node { .. }),
+    }
 }
 
 /// Fetches data from one peer. It uses the client protocol, because a corrupt node can't act as a

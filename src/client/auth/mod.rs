@@ -12,7 +12,7 @@ use std::sync::{Mutex, PoisonError};
 
 #[cfg(feature = "tls")]
 use raft_model::NodeId;
-use raft_model::{AnonymousClients, CertificateId, ClusterId, StartNumber};
+use raft_model::{AnonymousClients, CertificateId, ClusterId, Member, StartNumber};
 #[cfg(feature = "tls")]
 use raft_ops::config::CertificateNames;
 use raft_wire::{Authentication, ClientClaim};
@@ -59,6 +59,8 @@ pub struct ClientAuth {
     pub(super) user_certificate: Option<CertificateId>,
     /// Set if a gate uses these credentials for clients that haven't logged in.
     pub(super) anonymous_clients: Option<AnonymousClients>,
+    /// Set if a node uses these credentials to repair its log.
+    pub(super) member: Option<Member>,
     /// The cluster that the clients are *bound* to: they reject the nodes of any other cluster. If
     /// `None`, each client binds separately, so one `ClientAuth` can serve several clusters.
     pub(super) binding: Option<ClusterBinding>,
@@ -236,6 +238,14 @@ impl ClientAuth {
     #[must_use]
     pub fn anonymous_clients(self, anonymous_clients: Option<AnonymousClients>) -> ClientAuth {
         ClientAuth { anonymous_clients, ..self }
+    }
+
+    /// Tells the nodes that the client is this member of `cluster`, which may connect from any
+    /// address.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn member(self, cluster: ClusterId, member: Member) -> ClientAuth {
+        ClientAuth { member: Some(member), ..self.cluster_id(Some(cluster)) }
     }
 
     /// Like [`ClientAuth::token`], with a token that is reloaded when its file changes.
@@ -417,6 +427,7 @@ impl PartialEq for ClientAuth {
             && self.on_behalf_of == other.on_behalf_of
             && self.user_certificate == other.user_certificate
             && self.anonymous_clients == other.anonymous_clients
+            && self.member == other.member
     }
 }
 

@@ -91,7 +91,7 @@ impl HandshakeOptions {
                 features: VersionRange { lowest: 0, highest: self.feature_level },
                 cluster: self.auth.known_cluster(),
                 epoch: Epoch::ZERO,
-                member: None,
+                member: self.auth.member,
                 boot: Boot::ZERO,
                 start: self.start_number,
                 term: Term::ZERO,

@@ -7,6 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use raft_model::events::LogEvent;
+use raft_model::{ClusterId, Member};
 use raft_ops::config::{Config, NodeConfig, TlsConfig};
 use raft_storage::{
     Diagnosis, LogProvider, LogRepair, OpenOptions, RealDisk, RepairNeed, RepairOutcome,
@@ -35,9 +36,12 @@ const FORKED_MESSAGE: &str = "the damaged log has forked from the leader's, and 
 /// Calls [`StartupRepair::run`] with the client library, on which this crate doesn't depend.
 pub type RepairFn = fn(StartupRepair<'_>, &str) -> Result<String, ExitReason>;
 
-/// A connection to a peer, and its status. The outer error means that the peer is unreachable, and
-/// the inner one that it rejects the connection.
+/// A connection to a peer, and its status. The outer error means that no member is reachable
+/// there, and the inner one that it rejects the connection.
 pub type PeerConnection = Result<Result<(Box<dyn LogProvider>, Box<StatusReply>), String>, String>;
+
+/// Connects to an address as a member of a cluster.
+type ConnectFn<'a> = dyn Fn(&str, ClusterId, Member) -> PeerConnection + 'a;
 
 /// The automatic repair of a data directory that failed to open.
 pub struct StartupRepair<'a> {
@@ -53,11 +57,7 @@ pub struct StartupRepair<'a> {
 impl StartupRepair<'_> {
     /// Repairs the directory and returns a description of what was done. `open_error` is the reason
     /// why it couldn't be opened. It isn't generic, because its caller's crate is unoptimized.
-    pub fn run(
-        self,
-        open_error: &str,
-        connect: &dyn Fn(&str) -> PeerConnection,
-    ) -> Result<String, ExitReason> {
+    pub fn run(self, open_error: &str, connect: &ConnectFn<'_>) -> Result<String, ExitReason> {
         let mut logger = EventLogger::new();
         let mut pending_repair = None;
         // `logged_reason` is why the repair last had to wait. It is empty during the first attempt.
@@ -161,11 +161,11 @@ struct PeerConnections {
 fn connect_to_peers(
     addresses: &BTreeSet<String>,
     repair: &LogRepair<RealDisk>,
-    connect: &dyn Fn(&str) -> PeerConnection,
+    connect: &ConnectFn<'_>,
 ) -> PeerConnections {
     let (mut sources, mut failure_reasons, mut has_response) = (Vec::new(), Vec::new(), false);
     for address in addresses {
-        let result = match connect(address) {
+        let result = match connect(address, repair.cluster().0, repair.member()) {
             Ok(Ok((_, status))) if !is_same_cluster(repair, &status) => {
                 Err("it isn't in the same cluster and epoch".to_owned())
             }

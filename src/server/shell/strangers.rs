@@ -1,5 +1,5 @@
 //! Keeps strangers out of a node that accepts plaintext. A *stranger* has shown no credential over
-//! TLS, and connects neither from this host nor from another of the cluster's own hosts. A peer that
+//! TLS, and connects neither from this host nor from another of the cluster's own hosts. A node that
 //! names this cluster's id is no stranger, so that NAT or a move never costs the quorum.
 //!
 //! The own hosts are those in raft.ini and in the membership, and any other that this node dials. If
@@ -59,10 +59,10 @@ impl<I: Io> Server<I> {
             NodePhase::Serving(serving) => Some(serving.cluster),
             _ => self.config().cluster.cluster_id,
         };
-        let is_peer_of_cluster = hello.purpose == ConnectionKind::Peer
-            && cluster.is_some()
-            && hello.party.cluster == cluster;
-        let is_vouched_for = is_peer_of_cluster
+        // A node that repairs its log connects as a client.
+        let is_node_of_cluster =
+            hello.party.member.is_some() && cluster.is_some() && hello.party.cluster == cluster;
+        let is_vouched_for = is_node_of_cluster
             || self.tls.mode() == TlsMode::Require
             || self.authenticator(id).has_credential(hello)
             || self.io.is_this_host(ip);

@@ -427,6 +427,26 @@ def strangers() -> None:
     wait_until_served(5, [1, 2, 4], "-c four.ini")
 
 
+def repair_from_elsewhere() -> None:
+    """The peers see node 2 at an address that isn't the cluster's, as behind NAT."""
+    create_hosts("10.0.0.{}")
+    write_config("10.0.0.{}")
+    start_nodes("")
+    wait_for_write(host=1)
+    for key in "needle", "later":
+        assert ctl(f"-t {DEADLINE_SECONDS}s put {key} v", 1).returncode == 0
+    wait_until("node 2", lambda: ctl("-n 2 get --consistency stale later", 2).stdout == "v\n")
+    processes[1].terminate()
+    processes.pop(1).wait()
+    (segment,) = (path for path in Path().glob("*/2/log/*") if b"needle" in path.read_bytes())
+    segment.write_bytes(segment.read_bytes().replace(b"needle", b"noodle"))
+    sh("""ip -n host2 address add 10.0.0.22/24 dev eth0
+        ip -n host2 route replace 10.0.0.0/24 dev eth0 src 10.0.0.22""")
+    expect_rejection("10.0.0.22 isn't one of them", host=2, options="-n 1")
+    start_node(2)
+    wait_for_log(2, "[log_repaired]")
+
+
 def own_hosts() -> None:
     """Clients connect from another address than their host's node has in raft.ini."""
     create_hosts("10.0.0.1{}", "10.0.0.{}")
@@ -538,7 +558,7 @@ SCENARIOS = {
     for scenario in (
         *(slow_dns, dns_down, two_addresses, nat),
         *(lossy_host, five_nodes, cut_link, saturated_links),
-        *(strangers, own_hosts, switch_to_tls, upgrade),
+        *(strangers, repair_from_elsewhere, own_hosts, switch_to_tls, upgrade),
     )
 }
 

@@ -74,6 +74,12 @@ fn plain_cluster_admits_new_members_but_no_stranger() {
 
 #[test]
 #[ignore = "needs root and python3"]
+fn member_repairs_its_log_from_any_address() {
+    run_script("repair_from_elsewhere");
+}
+
+#[test]
+#[ignore = "needs root and python3"]
 fn own_hosts_are_served_with_names_several_addresses_and_ipv6() {
     run_script("own_hosts");
 }
