@@ -401,11 +401,11 @@ fn check_cluster_identity(plan: &BootstrapPlan, bootstrap: &Bootstrap) -> Result
             bootstrap.name, plan.cluster_name
         ));
     }
-    if let Some(expected) = plan.cluster_id.filter(|expected| *expected != bootstrap.cluster) {
-        return Err(format!(
-            "the offered cluster is {}, but this node's raft.ini says ClusterId = {expected}",
-            bootstrap.cluster
-        ));
+    // `/readyz` shows this text to strangers, who mustn't learn either id.
+    if plan.cluster_id.is_some_and(|expected| expected != bootstrap.cluster) {
+        return Err(
+            "the offered cluster's id isn't the ClusterId in this node's raft.ini".to_owned()
+        );
     }
     Ok(())
 }

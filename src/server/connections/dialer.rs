@@ -166,7 +166,12 @@ impl Dialer {
         if state.addresses.get(&source) == Some(address) {
             return;
         }
-        state.addresses.insert(source, address.clone());
+        let has_changed = state.addresses.insert(source, address.clone()).is_some();
+        // What others reported before a move would keep the old host among the cluster's own.
+        if has_changed && source == AddressSource::Log {
+            state.addresses.remove(&AddressSource::Hello);
+            state.addresses.remove(&AddressSource::Follower);
+        }
         (state.failed_address_count, state.backoff) = (0, MIN_BACKOFF);
         state.resolved_addresses.clear();
         if let DialPhase::Scheduled(deadline) = state.phase {
@@ -411,6 +416,16 @@ mod tests {
         let target = DialTarget::Node(NodeId::new(2).unwrap());
         dialer.set_address(target, AddressSource::Config, &localhost(3111), Time::ZERO);
         (dialer, target)
+    }
+
+    #[test]
+    fn move_in_the_log_forgets_the_reported_addresses() {
+        let (mut dialer, target) = dialer_with_target();
+        for source in [AddressSource::Hello, AddressSource::Follower, AddressSource::Log] {
+            dialer.set_address(target, source, &localhost(1), Time::ZERO);
+        }
+        dialer.set_address(target, AddressSource::Log, &localhost(2), Time::ZERO);
+        assert_eq!(Vec::from_iter(dialer.all_addresses()), [&localhost(2), &localhost(3111)]);
     }
 
     #[test]

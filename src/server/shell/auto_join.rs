@@ -125,7 +125,7 @@ impl<I: Io> Server<I> {
             .cluster
             .is_some_and(|requested_cluster| requested_cluster != serving.cluster)
         {
-            return Err(format!("its ClusterId isn't that of this cluster, {}", serving.cluster));
+            return Err("its ClusterId isn't that of this cluster".to_owned());
         }
         serving.driver.start_auto_join(self.now, applicant).map_err(|error| error.to_string())
     }
