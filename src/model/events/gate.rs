@@ -24,7 +24,7 @@ events! {
         NotReloaded "not_reloaded" Error [reason];
         /// etcd's default port is in use, so the gate serves only Redis clients.
         EtcdOff "etcd_off" Info [detail, etcd, reason];
-        /// Clients on other hosts must log in, but would send their tokens without encryption.
+        /// Clients on other hosts needn't log in, or would send their tokens without encryption.
         OpenToOthers "open_to_others" Warn [detail, etcd, redis];
         /// The
         /// [user in a client's certificate](../how-to/permissions.md#certificates-of-etcd-clients)

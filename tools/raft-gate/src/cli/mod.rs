@@ -377,7 +377,8 @@ fn load_server_certificate(
     loaded.map(Some).map_err(|error| ExitReason::InvalidConfig(error.to_string()))
 }
 
-/// Logs the listen addresses, and warns if clients on other hosts must log in without encryption.
+/// Logs the listen addresses, and warns if other hosts can reach one that lacks authentication or
+/// encryption.
 fn log_start(
     options: &Options,
     [redis, etcd, sentinel]: [Option<SocketAddr>; 3],
@@ -395,13 +396,17 @@ fn log_start(
         gate_event!(SentinelListens; sentinel:%);
     }
     gate_event!(Serving; redis = redis_label, etcd = etcd_label, cluster, nodes = nodes.join(","));
-    if gate_config.certificate.is_some()
-        || LoginPolicy::from_config(gate_config) == LoginPolicy::Never
-    {
-        return;
-    }
-    let detail = "clients send their tokens to this address without encryption. Use it only on a \
-                  trusted network, or see --server-cert";
+    let detail = match (LoginPolicy::from_config(gate_config), &gate_config.certificate) {
+        (LoginPolicy::Never, _) => {
+            "RequireLogin is False: whoever reaches this address can read and change all keys that \
+             the gate's own user may. Use it only on a trusted network"
+        }
+        (_, None) => {
+            "clients send their tokens to this address without encryption. Use it only on a \
+             trusted network, or see --server-cert"
+        }
+        (_, Some(_)) => return,
+    };
     let is_exposed = |address: Option<SocketAddr>| {
         address.is_some_and(|address| is_externally_reachable(address.ip()))
     };
