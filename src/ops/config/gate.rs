@@ -197,7 +197,7 @@ pub(super) const GATE_KEYS: &[KeySpec<GateConfig>] = &[
             format: |gate| gate.client_names.format_user_rules(),
         },
         doc: "Maps names in the certificates of etcd clients to users, like \
-              [`UserNames`](../how-to/security.md#names). Certificates without a listed name are \
+              [`UserNames`](../how-to/company-ca.md#names). Certificates without a listed name are \
               rejected. Set it if `ClientCa` also signs certificates for other purposes.",
     },
     KeySpec {
@@ -279,14 +279,16 @@ impl GateConfig {
         let addresses = [self.redis, self.etcd].into_iter().flatten();
         let exposed = addresses.filter(|address| !address.ip().to_canonical().is_loopback());
         let exposed = Vec::from_iter(exposed.map(|address| address.to_string())).join(" and ");
-        let other_hosts = format!("at {exposed} requires a login from clients on other hosts");
+        let other_hosts = format!(
+            "at {exposed} requires a login from clients on other hosts; to serve them without one"
+        );
         let admin = "requires a login from all clients if permissions are on and its own user is \
-                     an admin";
+                     an admin; give it a user who isn't, or to serve them as that admin";
         let rules = [(!exposed.is_empty()).then_some(&*other_hosts), may_be_user.then_some(admin)];
         let to_note = |rule| {
             format!(
-                "note: RequireLogin is unset, so a gate {rule}; to serve them without one, as \
-                 release 0.13 does, write RequireLogin = False in [Gate]\n"
+                "note: RequireLogin is unset, so a gate {rule}, as release 0.13 does, write \
+                 RequireLogin = False in [Gate]\n"
             )
         };
         rules.into_iter().flatten().map(to_note).collect()

@@ -134,7 +134,7 @@ pub(super) const TLS_KEYS: &[KeySpec<TlsConfig>] = &[
             store: |tls, text| tls.names.set_node_rules(text),
             format: |tls| tls.names.format_node_rules(),
         },
-        doc: "Maps names in certificates of [your company's CA](../how-to/security.md#your-companys-ca) to \
+        doc: "Maps names in certificates of [your company's CA](../how-to/company-ca.md) to \
               nodes, such as `DNS:raft-{node}.example.com`. Then only these names and `UserNames` \
               are accepted.",
     },

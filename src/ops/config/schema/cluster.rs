@@ -59,7 +59,8 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<IniSettings>] = &[
             format: |ini| ini.config.cluster.cluster_id.map(|id| id.to_string()),
         },
         doc: "Nodes, gates and `raft-ctl` reject a cluster with another id. If this key is set, a \
-              cluster bootstraps only when all nodes are up.",
+              cluster bootstraps only when all nodes are up. Without TLS, the id lets a node in from \
+              any host, so choose it at random and keep it private.",
     },
     KeySpec {
         name: "AutoJoin",

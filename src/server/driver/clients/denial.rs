@@ -67,7 +67,7 @@ impl Denial {
             ),
             Denial::EnablingWithoutTls => {
                 "permissions need TLS, unless the client and all nodes are \
-                 on one host; nothing was changed: set up TLS first (see `raft-ctl tls --help`), \
+                 on loopback; nothing was changed: set up TLS first (see `raft-ctl tls --help`), \
                  and connect with it"
                     .to_owned()
             }

@@ -1,4 +1,5 @@
-//! Tests with certificates from a company's own CA, created with the commands in docs/guide/how-to/security.md.
+//! Tests with certificates from a company's own CA, created with the commands in
+//! docs/guide/how-to/company-ca.md.
 
 use raft_client::ClientAuthFiles;
 use raft_ops::config::CertificateNames;
@@ -12,7 +13,7 @@ use crate::gate::Gate;
 
 const BILLING_SPEC: ClusterSpec = ClusterSpec { name: "billing", ..BASE_SPEC };
 
-/// The code blocks of the section "Your company's CA" in docs/guide/how-to/security.md.
+/// The code blocks in docs/guide/how-to/company-ca.md.
 struct GuideSnippets {
     settings: String,
     make_ca: String,
@@ -25,9 +26,8 @@ struct GuideSnippets {
 
 impl GuideSnippets {
     fn read() -> GuideSnippets {
-        let guide = include_str!("../../../../docs/guide/how-to/security.md");
-        let (_, section) = guide.split_once("\n## Your company's CA").expect("section not found");
-        let mut blocks = section.split("```").skip(1).step_by(2).map(|block| {
+        let guide = include_str!("../../../../docs/guide/how-to/company-ca.md");
+        let mut blocks = guide.split("```").skip(1).step_by(2).map(|block| {
             block.lines().skip(1).map(|line| format!("{}\n", line.trim())).collect::<String>()
         });
         let [settings, make_ca, trust_ca, issue_certs, permissions, transition_settings] =

@@ -44,7 +44,7 @@ pub enum UserCommand {
     ///
     /// You must be connected as the user NAME, with a role that has `admin`. This proves that you
     /// will still be able to manage users and roles afterwards. The connection must use TLS, unless
-    /// this command and all nodes run on one host.
+    /// this command and all nodes use loopback addresses.
     Enable {
         /// Name of the user
         #[arg(value_name = "NAME")]

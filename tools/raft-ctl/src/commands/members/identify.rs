@@ -123,8 +123,8 @@ fn no_response_error(
              version that waits with --join; otherwise use an admin's certificate (--cert); \
              nothing was changed"
         } else if is_rejected_as(client_error, HelloRejection::STRANGER) {
-            "run this on a member's host, and list the members in the new node's raft.ini; nothing \
-             was changed"
+            "run this on a member's host, and list the members in the new node's raft.ini. With \
+             TLS, use an admin's certificate (--cert) instead; nothing was changed"
         } else {
             "see its log for details; nothing was changed"
         };
