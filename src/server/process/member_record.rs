@@ -28,37 +28,47 @@ const IN_MEMORY_FILE_SYSTEMS: [FileSystemType; 2] =
 const RECORD_TEXT: &str = "This node has been a member of a cluster. If its data directory is \
                            empty, it bootstraps no other until you run `raft-ctl bootstrap`.\n";
 
-/// Records that the node is a member, now or when it becomes one. Puts an empty node on hold unless
-/// it is known never to have been a member.
+/// Records that the node is a member, now or when it becomes one. Puts an empty node on hold if
+/// `FormCluster` is off, or unless it is known never to have been a member.
 pub(super) fn guard_bootstrap(
     options: &mut StartOptions,
     node: &NodeConfig,
     data_dir: DataDirectory,
 ) -> DataDirectory {
     let config = options.settings.config();
-    if options.is_disposable || config.cluster.storage_class == StorageClass::Memory {
-        return data_dir;
-    }
-    let record = MemberRecord::locate(config, node, &options.config_path, StateHome::from_env());
-    // With `FormCluster` off, the node needs no record, but the key may be removed later.
-    let is_needed = options.settings.ini.form_cluster;
-    let DataDirectory::Blank(blank) = data_dir else {
-        record.write_or_warn(is_needed);
-        return data_dir;
+    let keeps_record = !options.is_disposable && config.cluster.storage_class == StorageClass::File;
+    let record = keeps_record
+        .then(|| MemberRecord::locate(config, node, &options.config_path, StateHome::from_env()));
+    let form_cluster = options.settings.ini.form_cluster;
+    let hold = match &data_dir {
+        DataDirectory::Bootstrapped(_) => None,
+        // A node that restores a backup may always bootstrap.
+        DataDirectory::Blank(blank) if blank.restore_info.is_some() => None,
+        DataDirectory::Blank(_) if form_cluster => {
+            record.as_ref().and_then(MemberRecord::hold_reason)
+        }
+        DataDirectory::Blank(_) => {
+            Some((format!("FormCluster is off at node {}", node.id), "it has no data".to_owned()))
+        }
     };
-    let is_joining = matches!(options.bootstrap_mode, BootstrapMode::Join(_));
-    if is_needed
-        && blank.restore_info.is_none()
-        && let Some((reason, evidence)) = record.hold_reason()
-    {
+    if let Some((reason, evidence)) = hold {
         // Peers and clients repeat this for each pair of nodes, so only the log gets the evidence.
         options.settings.bootstrap_hold = Some(format!("{reason}. {HOLD_ADVICE}"));
-        if !is_joining {
+        if !matches!(options.bootstrap_mode, BootstrapMode::Join(_)) {
             let detail = format!("{reason}: {evidence}. {HOLD_ADVICE}");
             log_event!(LogEvent::BootstrapOnHold; detail);
         }
     }
-    DataDirectory::Blank(blank.on_bootstrap(move || record.write_or_warn(is_needed)))
+    let Some(record) = record else { return data_dir };
+    // With `FormCluster` off, the node needs no record, but the key may be removed later.
+    let write = move || record.write_or_warn(form_cluster);
+    match data_dir {
+        DataDirectory::Blank(blank) => DataDirectory::Blank(blank.on_bootstrap(write)),
+        bootstrapped => {
+            write();
+            bootstrapped
+        }
+    }
 }
 
 /// The directory below which a user's programs keep their state.
@@ -216,8 +226,12 @@ fn may_share_volume(base: &Path, data: &Path, config_file: Option<&Path>) -> boo
     let (base, resolved_data) = (resolve(base), resolve(data));
     let is_needed_to_start = match config_file {
         Some(file) => resolve(file).starts_with(&base),
-        // The working directory is below `base`.
-        None => data.is_relative() || base.parent().is_none(),
+        None if base.parent().is_none() => true,
+        // `base` itself remains as an empty mount point, but a working directory below it doesn't.
+        None => {
+            let working_directory = resolve(Path::new("."));
+            data.is_relative() && working_directory.starts_with(&base) && working_directory != base
+        }
     };
     (resolved_data.starts_with(&base) || base.starts_with(&resolved_data)) && !is_needed_to_start
 }
@@ -245,5 +259,8 @@ mod tests {
             let result = may_share_volume(base.as_ref(), data.as_ref(), config_file.map(Path::new));
             assert_eq!(result, is_shared, "{base} {data} {config_file:?}");
         }
+        let working_directory = env::current_dir().unwrap();
+        assert!(may_share_volume(&working_directory, Path::new("."), None));
+        assert!(!may_share_volume(working_directory.parent().unwrap(), Path::new("."), None));
     }
 }

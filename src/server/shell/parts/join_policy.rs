@@ -11,7 +11,7 @@ use raft_wire::{HelloRejection, IdentityTags, JoinRequest};
 
 use super::phase::NodePhase;
 use super::settings::NodeSettings;
-use crate::bootstrap::{BootstrapMode, BootstrapPlan, HOLD_ADVICE, InitialMember};
+use crate::bootstrap::{BootstrapMode, BootstrapPlan, InitialMember};
 use crate::connections::handshake::{HandshakeError, reject};
 use crate::data::restore::RestoreInfo;
 use crate::driver::MachineType;
@@ -56,12 +56,8 @@ impl JoinPolicy {
         };
         let mut plan = build_bootstrap_plan(settings.config(), mode, restore_info, machine_type);
         plan.hold.clone_from(&settings.bootstrap_hold);
-        // A node that restores a backup may always bootstrap.
-        if !settings.ini.form_cluster && restore_info.is_none() {
-            let id = local_member.id;
-            plan.hold = Some(format!("FormCluster is off at node {id}. {HOLD_ADVICE}"));
-            plan.join_only = true;
-        }
+        // With `FormCluster` off, a node that the cluster rejects waits to be added.
+        plan.join_only |= plan.hold.is_some() && !settings.ini.form_cluster;
         JoinPolicy {
             local_member,
             plan,

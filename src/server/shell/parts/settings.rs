@@ -40,7 +40,7 @@ pub struct NodeSettings {
     pub(crate) unsupported_file_system: Option<FileSystemType>,
     /// The node whose data this host has, if raft.ini now gives the host another id.
     pub(crate) previous_id: Option<NodeId>,
-    /// Why the host doesn't let this empty node bootstrap a cluster by itself, and what to do.
+    /// Why this empty node must not bootstrap a cluster by itself, and what to do.
     pub(crate) bootstrap_hold: Option<String>,
 }
 

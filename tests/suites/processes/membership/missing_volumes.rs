@@ -60,6 +60,7 @@ fn request_needs_all_nodes_and_a_certificate_and_works_once() {
     let mut cluster = Cluster::with_tls(&spec, "prefer");
     cluster.start_node(1);
     cluster.start_node(2);
+    cluster.node(1).wait_for_output("bootstrap_on_hold");
     wait_for_pending_reason(&cluster, 1, "FormCluster is off");
     let output = cluster.try_ctl("bootstrap --timeout 1s");
     assert_contains(&output.stderr, &["node 3", "nothing was changed"]);
