@@ -192,7 +192,7 @@ def login(token):
 def wait_until_all_ask_for_bootstrap(nodes):
     """Waits until each node has met an empty peer, and has refused to form a cluster with it."""
     for node in nodes:
-        wait("a refusal", lambda node=node: "raft-ctl bootstrap" in node.log())
+        wait("a refusal", lambda node=node: "both nodes are empty" in node.log())
 
 
 class EngineTest(unittest.TestCase):
