@@ -12,6 +12,7 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
+from typing import Any
 
 from programs import Program, is_served
 from scenarios.load import PATIENCE_SECONDS, Failed, wait
@@ -28,7 +29,7 @@ ROOT = BUNDLE / "rootfs"
 WHO_IS_MASTER = ("sentinel", "get-master-addr-by-name", "mymaster")
 
 
-def run(*words, **options):
+def run(*words: str | Path, **options: Any) -> str:
     """Runs a program to its end, and returns its output."""
     ran = subprocess.run(
         words, text=True, capture_output=True, check=False, timeout=PATIENCE_SECONDS, **options
@@ -38,7 +39,7 @@ def run(*words, **options):
     return ran.stdout
 
 
-def ip(line):
+def ip(line: str) -> None:
     run("ip", *line.split())
 
 

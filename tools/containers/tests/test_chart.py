@@ -179,6 +179,11 @@ class Chart(EngineTest):
         self.plane.helm("rollback", "raft", "1")
         job = f"{BATCH}/jobs/raft-bootstrap"
         wait("the job", lambda: self.api.call("GET", job)["status"].get("succeeded"))
+        # Without the hook, only the deadline stops the job.
+        [container] = self.api.call("GET", job)["spec"]["template"]["spec"]["containers"]
+        *command, deadline = container["command"]
+        late = self.nodes()["raft-1"].container.execute(*command, str(int(deadline) - 3600))
+        self.assertIn("nothing was done", late)
         wait_until_all_ask_for_bootstrap(pod.container for pod in self.nodes().values())
         self.assertIn("would", self.ctl("--dry-run bootstrap"))
 

@@ -31,8 +31,6 @@ metadata:
   labels:
     {{- include "raft.labels" $component | nindent 4 }}
 spec:
-  # A pod that starts much later might find a cluster that has lost its volumes.
-  activeDeadlineSeconds: 3600
   template:
     metadata:
       {{- include "raft.podMetadata" $component | nindent 6 }}
@@ -46,7 +44,14 @@ spec:
           command:
             - sh
             - -c
-            - '[ "`cat /etc/raft/helm/hook`" = pre-rollback ] || exec raft-ctl bootstrap --timeout=10m'
+            - |
+              if [ "`cat /etc/raft/helm/hook`" != pre-rollback ] && [ "`busybox date +%s`" -lt "$1" ]; then
+                exec raft-ctl bootstrap --timeout=10m
+              fi
+              echo 'The installation is over, so nothing was done. For a new, empty cluster, run raft-ctl bootstrap.'
+            - bootstrap
+            # The deadline. Whatever starts this pod after it might find a cluster that has lost its volumes.
+            - {{ now | dateModify "1h" | unixEpoch | quote }}
           {{- include "raft.container" $component | nindent 10 }}
             - name: hook
               mountPath: /etc/raft/helm
