@@ -121,12 +121,7 @@ class Pod:
         now = datetime.now(UTC).isoformat()
         ready = {"type": "Ready", "status": str(is_ready), "lastTransitionTime": now}
         status = {"phase": phase, "podIP": self.container.address, "conditions": [ready]}
-        self.update("PATCH", "/status", {"status": status})
-
-    def update(self, method, suffix, body=None):
-        """Retries, since the API server closes a connection that has been idle."""
-        path = f"{CORE}/pods/{self.name}{suffix}"
-        retry(path, lambda: self.api.call(method, path, body))
+        self.api.call("PATCH", f"{CORE}/pods/{self.name}/status", {"status": status})
 
     def probe_until_deleted(self):
         has_started = False
@@ -157,7 +152,7 @@ class Pod:
             expect(f"the exit code of {self.name}", self.container.stop(), 0)
         # The API server removes the pod of a finished job without waiting for its kubelet.
         if self.spec["restartPolicy"] != "Never":
-            self.update("DELETE", "?gracePeriodSeconds=0")
+            self.api.call("DELETE", f"{CORE}/pods/{self.name}?gracePeriodSeconds=0")
 
 
 class Kubelet:

@@ -3,12 +3,16 @@
 import json
 import ssl
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
 from typing import Any
 
 from .load import PATIENCE_SECONDS, Failed
+
+# kube-apiserver closes a connection that has been idle for 90 seconds.
+MAX_IDLE_SECONDS = 30
 
 
 class Refused(Failed):
@@ -52,6 +56,9 @@ class Web:
     def read(self, method: str, path: str, body: object = None) -> bytes:
         if not hasattr(self.local, "connection"):
             self.local.connection = self.connect()
+        elif time.monotonic() - self.local.last_used > MAX_IDLE_SECONDS:
+            self.local.connection.close()  # The next request opens it again.
+        self.local.last_used = time.monotonic()
         with self.send(self.local.connection, method, path, body) as response:
             return response.read()
 
