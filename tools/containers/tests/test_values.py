@@ -68,6 +68,7 @@ class Values(unittest.TestCase):
             "image.repository=": "set image.repository",
             "node.replicas=0": "minimum",
             "tls.secret=misspelt": "not allowed",
+            "settings.Tls.Mode=allow": "settings.Tls.PlaintextHosts=any",
             "tls.secretName=other": "only one",
             "tls.secretPrefix=,tls.secretName=one,tls.issuerRef.name=other": "only one",
             "archive.target=/archive": "set archive.tokenSecret",

@@ -8,6 +8,10 @@ an existing one, so each message has the values for both.
 {{- if not (or (include "raft.hasTls" .) $settings.RAFT_TLS_MODE) }}
 {{- fail (printf "without TLS, the nodes would reject the gates. For a new cluster, set tls.secretPrefix to the Secrets with the directories of `raft-ctl init`. To keep an existing one open to all pods, set settings.Tls.Mode=off and %s. %s" $login $manual) }}
 {{- end }}
+{{- $mode := get $settings "RAFT_TLS_MODE" | lower }}
+{{- if and (has $mode (list "allow" "prefer")) (not $settings.RAFT_TLS_PLAINTEXTHOSTS) }}
+{{- fail (printf "with the mode %s, the nodes would reject gates and clients that don't use TLS yet. Until the mode is require, set settings.Tls.PlaintextHosts=any. %s" $mode $manual) }}
+{{- end }}
 {{- if not (include "raft.requiresPermissions" .) }}
 {{- if not $settings.RAFT_GATE_REQUIRELOGIN }}
 {{- fail (printf "the gates would require a login, but the cluster may have no users. For a new cluster with TLS, set settings.Cluster.RequirePermissions=true. To keep an existing one as it is, set %s. %s" $login $manual) }}
