@@ -14,7 +14,8 @@ const WAS_MEMBER: &str = "has been a member before";
 
 /// Moves the parent of all data directories to `name`.
 fn unmount(cluster: &Cluster, name: &str) {
-    fs::rename(cluster.directory().join("data"), cluster.directory().join(name)).unwrap();
+    fs::rename(cluster.directory().join("data"), cluster.directory().join(name))
+        .expect("the data exists");
 }
 
 fn restart_without_volumes(cluster: &mut Cluster, volume_name: &str) {
