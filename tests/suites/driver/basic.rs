@@ -281,6 +281,19 @@ fn disk_stall_of_twenty_seconds_is_fatal() {
 }
 
 #[test]
+fn end_of_disk_stall_is_reported_even_if_no_write_has_waited() {
+    let (mut cluster, node) = Cluster::start_and_elect(ClusterSpec::single_node());
+    assert_eq!(cluster.write(node, "k", "v"), "done");
+    // The mark that follows the last write stalls.
+    cluster.stalled_log_threads.insert(node);
+    cluster.run_ms(2000);
+    assert!(cluster.node_events(node).any(|event| matches!(event, NodeEvent::SlowDisk(_))));
+    cluster.stalled_log_threads.clear();
+    cluster.run_ms(10);
+    assert!(cluster.node_events(node).any(|event| matches!(event, NodeEvent::SlowSync(_))));
+}
+
+#[test]
 fn commit_of_timed_out_write_is_still_timed() {
     let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
     cluster.stalled_log_threads.extend(cluster.peers(leader));

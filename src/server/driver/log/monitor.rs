@@ -87,6 +87,14 @@ impl DiskMonitor {
         }
     }
 
+    /// Reports the end of work other than a write, if it was reported as pending. The disk would
+    /// otherwise seem to hang for ever.
+    pub(super) fn on_other_work_synced(&self, outbox: &mut Outbox, elapsed: Duration) {
+        if self.has_reported_slow_log {
+            outbox.emit_event(NodeEvent::SlowSync(elapsed));
+        }
+    }
+
     pub(super) fn on_disk_full(&mut self, outbox: &mut Outbox, error: &StorageError) {
         self.inode_shortage = error.inode_shortage();
         if !mem::replace(&mut self.has_reported_full, true) {

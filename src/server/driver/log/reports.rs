@@ -63,6 +63,8 @@ impl Log {
             consensus.handle(Input::Persisted(seq));
             self.metrics.sync_latency.record(elapsed);
             self.monitor.on_synced(consensus, elapsed);
+        } else {
+            self.monitor.on_other_work_synced(consensus.outbox(), elapsed);
         }
         self.monitor.on_log_work_finished();
     }
