@@ -296,7 +296,8 @@ impl NodeState {
             (NodeBehavior::DisconnectAfter(0), _) => return Reaction::Disconnect,
             (NodeBehavior::Unresponsive, _) => return Reaction::Ignore,
             (NodeBehavior::RejectRequests(code), _) => rejection(code),
-            (NodeBehavior::Follower, RequestBody::Write(_)) => self.not_leader_reply(),
+            (NodeBehavior::Follower, RequestBody::Write(_))
+            | (NodeBehavior::Leaderless, RequestBody::TakeSnapshot) => self.not_leader_reply(),
             (NodeBehavior::PermissionDenied, _) => rejection_with_text(
                 Unsupported,
                 format!("{PERMISSION_DENIED}this needs the permission admin"),
