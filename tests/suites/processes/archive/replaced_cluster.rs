@@ -1,7 +1,7 @@
 //! Tests that the archiver (see mod.rs) exits when another cluster has replaced its own, but not
 //! because a single address leads to another cluster.
 
-use raft_test_cluster::harness::{Cluster, ClusterSpec, Process, wait_until};
+use raft_test_cluster::harness::{Cluster, ClusterSpec, Process, make_leader, wait_until};
 use rustix::process::Signal;
 
 use super::{Archive, FIRST_REPORT_MESSAGE};
@@ -70,7 +70,12 @@ fn archiver_outlasts_an_outage_although_one_address_was_reassigned() {
 
 #[test]
 fn archiver_does_not_count_reassigned_addresses_that_a_survivor_still_lists() {
-    let mut cluster = start_cluster_with_backup(5);
+    // The archiver doesn't repeat a warning within a minute, so it mustn't miss a leader before the
+    // outage.
+    let spec = ClusterSpec { node_count: 5, ..ClusterSpec::STABLE_LEADER };
+    let mut cluster = Cluster::start_and_elect(&spec);
+    make_leader(&cluster, 1);
+    cluster.ctl("snapshot save backup.snap");
     let mut archiver = start_archiver(&cluster);
     for id in [4, 5] {
         cluster.node(id).kill();
@@ -78,7 +83,9 @@ fn archiver_does_not_count_reassigned_addresses_that_a_survivor_still_lists() {
         let (host, port) = cluster.address(id);
         archiver.wait_for_output(&format!("{host}:{port} belongs to another cluster"));
     }
+    archiver.signal(Signal::STOP);
     [1, 2, 3].into_iter().for_each(|id| cluster.node(id).kill());
+    archiver.signal(Signal::CONT);
     archiver.wait_for_output("none of 3 nodes responds");
     let outage_start = archiver.output().len();
     cluster.start_node(1);
