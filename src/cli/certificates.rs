@@ -6,10 +6,10 @@ use std::time::SystemTime;
 
 use log::Level;
 use raft_net::tls::{CertificateName, CertificateSubject, Credentials, TlsFiles};
-use raft_ops::config::{LoadedConfig, NodeConfig, TlsMode};
+use raft_ops::config::{LoadedConfig, NodeConfig, TlsMode, is_loopback_host};
 use raft_ops::daemon::{LineQueue, disable_core_dumps};
 
-use super::local_host::{is_local, is_loopback};
+use super::local_host::is_local;
 
 /// Which of a node's TLS files to load.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -67,7 +67,7 @@ pub(super) fn check_tls_files(
 /// Says which clients the default of `PlaintextHosts` keeps out, if any could reach the nodes.
 fn describe_closed_default(loaded: &LoadedConfig) -> Option<String> {
     let (tls, nodes) = (loaded.tls(), &loaded.config.nodes);
-    let is_reachable = nodes.iter().any(|node| !is_loopback(&node.listen_address().host));
+    let is_reachable = nodes.iter().any(|node| !is_loopback_host(&node.listen_address().host));
     if !is_reachable || tls.serves_strangers() || tls.serves_any_host.is_some() {
         return None;
     }

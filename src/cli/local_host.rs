@@ -5,7 +5,7 @@ use std::net::{IpAddr, TcpListener, ToSocketAddrs, UdpSocket};
 use std::path::Path;
 
 use log::Level;
-use raft_ops::config::{Config, NodeConfig};
+use raft_ops::config::{Config, NodeConfig, is_loopback_host};
 use raft_ops::daemon::LineQueue;
 use raft_server::ExitReason;
 
@@ -21,12 +21,7 @@ pub(crate) fn is_local(node: &NodeConfig) -> io::Result<bool> {
 
 /// Whether the two nodes are certainly on the same host. Doesn't resolve names.
 pub(crate) fn is_same_host(a: &NodeConfig, b: &NodeConfig) -> bool {
-    a.host == b.host || is_loopback(&a.host) && is_loopback(&b.host)
-}
-
-/// Whether `host` is certainly a loopback address. Doesn't resolve names.
-pub(crate) fn is_loopback(host: &str) -> bool {
-    host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+    a.host == b.host || is_loopback_host(&a.host) && is_loopback_host(&b.host)
 }
 
 /// Returns a warning if other hosts can't reach `node`: its host name resolves to a loopback

@@ -1,7 +1,6 @@
 //! Loads the settings of an embedded node, either from raft.ini and the environment or from the
 //! application alone.
 
-use std::net::IpAddr;
 use std::path::PathBuf;
 use std::{env, iter};
 
@@ -23,12 +22,10 @@ pub(super) struct InlineConfig {
 impl InlineConfig {
     /// Whether the whole cluster is on this host, as in a test.
     pub(super) fn is_loopback(&self) -> bool {
-        self.nodes.iter().filter_map(|(_, address)| address.parse::<Address>().ok()).all(
-            |address| {
-                address.host == "localhost"
-                    || address.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
-            },
-        )
+        self.nodes
+            .iter()
+            .filter_map(|(_, address)| address.parse::<Address>().ok())
+            .all(|address| config::is_loopback_host(&address.host))
     }
 
     /// Renders the nodes as a raft.ini, so that they are validated like a file.

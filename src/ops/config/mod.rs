@@ -46,6 +46,7 @@ pub use settings::{
 };
 pub use tls::{TlsConfig, TlsMode};
 pub use unlisted_members::describe_unlisted_members;
+pub use validate::is_loopback_host;
 pub use values::{parse_duration, parse_size};
 
 #[cfg(test)]

@@ -186,7 +186,7 @@ impl Validator<'_, '_> {
 
     fn check_addresses(&mut self) {
         let mut nodes_by_address: BTreeMap<String, &NodeConfig> = BTreeMap::new();
-        let is_local = |node: &&NodeConfig| node.host == "localhost" || is_loopback(&node.host);
+        let is_local = |node: &&NodeConfig| is_loopback_host(&node.host);
         let local_count = self.config.nodes.iter().filter(is_local).count();
         for node in &self.config.nodes {
             let address = node.address().to_string();
@@ -284,6 +284,12 @@ impl Validator<'_, '_> {
             .find(|origin| *origin != Origin::Default)
             .unwrap_or(Origin::Default)
     }
+}
+
+/// Whether `host` is `localhost` or a loopback address. Doesn't resolve names.
+#[must_use]
+pub fn is_loopback_host(host: &str) -> bool {
+    host == "localhost" || is_loopback(host)
 }
 
 /// Whether `host` is a loopback address. Names aren't resolved, since the result may differ between

@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use raft_ops::config::Address;
+use raft_ops::config::{Address, is_loopback_host};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -51,9 +51,7 @@ fn metrics_host<'a>(node_host: &'a str, bind_host: &'a str) -> Option<&'a str> {
     if bind_host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified()) {
         return Some(node_host);
     }
-    let is_loopback =
-        |host: &str| host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-    (is_loopback(node_host) || !is_loopback(bind_host)).then_some(bind_host)
+    (is_loopback_host(node_host) || !is_loopback_host(bind_host)).then_some(bind_host)
 }
 
 #[cfg(test)]

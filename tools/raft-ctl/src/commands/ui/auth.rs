@@ -8,13 +8,13 @@
 //!   opens the link puts it on the browser's command line, where all users can read it. So a ticket is
 //!   accepted only from a socket of the user who runs this command.
 
-use std::net::IpAddr;
 use std::sync::mpsc::Sender;
 use std::sync::{Mutex, PoisonError};
 
 use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, HOST, ORIGIN};
 use hyper::http::uri::Authority;
+use raft_ops::config::is_loopback_host;
 use rustix::process::geteuid;
 use subtle::ConstantTimeEq;
 
@@ -100,10 +100,9 @@ pub(super) fn is_local_request(headers: &HeaderMap) -> bool {
     let Some(host) = headers.get(HOST).and_then(|host| host.to_str().ok()) else { return false };
     // With DNS rebinding, `Host` has the name of the other site. Any port is accepted, since a
     // tunnel may change it.
-    let is_loopback = host.parse::<Authority>().is_ok_and(|authority| {
-        let name = authority.host().trim_matches(['[', ']']);
-        name == "localhost" || name.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
-    });
+    let is_loopback = host
+        .parse::<Authority>()
+        .is_ok_and(|authority| is_loopback_host(authority.host().trim_matches(['[', ']'])));
     let is_same_origin =
         headers.get(ORIGIN).is_none_or(|origin| *origin == format!("http://{host}"));
     is_loopback && is_same_origin
