@@ -20,15 +20,15 @@ fn restore_alone(cluster: &mut Cluster, id: u16) {
     cluster.client_for([id]).put_until_acked("restored", "yes");
 }
 
-fn start_cluster_with_backup(node_count: u16) -> Cluster {
-    let cluster = Cluster::start_and_elect(&ClusterSpec { node_count, ..ClusterSpec::DEFAULT });
+fn start_cluster_with_backup() -> Cluster {
+    let cluster = Cluster::start_and_elect(&ClusterSpec { node_count: 3, ..ClusterSpec::DEFAULT });
     cluster.ctl("snapshot save backup.snap --trigger");
     cluster
 }
 
 #[test]
 fn archiver_and_readers_exit_after_a_restore_to_fewer_nodes() {
-    let mut cluster = start_cluster_with_backup(3);
+    let mut cluster = start_cluster_with_backup();
     let mut archiver = start_archiver(&cluster);
     cluster.write_remote_config();
     let mut tail = cluster.start_ctl("-c remote.ini -n 1 log tail --follow");
@@ -47,7 +47,7 @@ fn archiver_and_readers_exit_after_a_restore_to_fewer_nodes() {
 
 #[test]
 fn archiver_exits_after_a_restore_although_an_old_node_still_runs() {
-    let mut cluster = start_cluster_with_backup(3);
+    let mut cluster = start_cluster_with_backup();
     let mut archiver = start_archiver(&cluster);
     [1, 2].into_iter().for_each(|id| cluster.node(id).kill());
     [1, 2].into_iter().for_each(|id| restore_alone(&mut cluster, id));
@@ -56,7 +56,7 @@ fn archiver_exits_after_a_restore_although_an_old_node_still_runs() {
 
 #[test]
 fn archiver_outlasts_an_outage_although_one_address_was_reassigned() {
-    let mut cluster = start_cluster_with_backup(3);
+    let mut cluster = start_cluster_with_backup();
     let mut archiver = start_archiver(&cluster);
     cluster.node(3).kill();
     restore_alone(&mut cluster, 3);
