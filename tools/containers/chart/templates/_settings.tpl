@@ -56,7 +56,7 @@ true
 
 {{/*
 Not empty if the chart turns FormCluster off, and bootstraps with a Job. A cluster in memory must form after each
-outage, and whoever has turned FormCluster off in `settings` wants no new cluster at all.
+outage, and an operator who has turned FormCluster off in `settings` wants no new cluster at all.
 */}}
 {{- define "raft.bootstrapsOnRequest" -}}
 {{- $settings := include "raft.settings" . | fromJson -}}

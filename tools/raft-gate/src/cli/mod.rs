@@ -398,8 +398,8 @@ fn log_start(
     gate_event!(Serving; redis = redis_label, etcd = etcd_label, cluster, nodes = nodes.join(","));
     let detail = match (LoginPolicy::from_config(gate_config), &gate_config.certificate) {
         (LoginPolicy::Never, _) => {
-            "RequireLogin is False: whoever reaches this address can read and change all keys that \
-             the gate's own user may. Use it only on a trusted network"
+            "RequireLogin is False: anyone who can reach this address can read and change all keys \
+             that the gate's own user may. Use it only on a trusted network"
         }
         (_, None) => {
             "clients send their tokens to this address without encryption. Use it only on a \
