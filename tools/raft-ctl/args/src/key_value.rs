@@ -39,12 +39,11 @@ pub struct HistoryArgs {
 
 #[derive(Args, Debug)]
 #[command(
-    override_usage = "raft-ctl put [OPTIONS] KEY [VALUE|-]\n       \
+    override_usage = "raft-ctl put [OPTIONS] KEY VALUE|-\n       \
                       raft-ctl put [OPTIONS] KEY --file FILE",
-    after_help = "Without VALUE, or with -, the value is read from standard input, byte for byte. \
-                  Without VALUE, that input must not be empty, and its size is printed to standard \
-                  error. In a script, write `put --literal -- KEY \"$VALUE\"`, which accepts any \
-                  value.\n\n\
+    after_help = "With -, the value is read from standard input, byte for byte. In a script, write \
+                  `put --literal -- KEY \"$VALUE\"`, which accepts any value. Without --ttl, the \
+                  key becomes permanent, even if it had a TTL.\n\n\
                   The output shows the key's version, which starts at 1 and grows with each write."
 )]
 pub struct PutArgs {
@@ -107,7 +106,7 @@ Exit code 1 if the conditions don't hold.";
 #[derive(Args, Debug)]
 #[command(
     after_help = "Once a key has expired, only reads with --consistency stale may still return it. \
-         Writing a key makes it permanent, unless a new TTL is given."
+         put and cas make a key permanent, unless a new TTL is given. incr keeps the TTL."
 )]
 pub struct TtlArgs {
     /// The key
@@ -134,7 +133,7 @@ pub struct DeleteArgs {
                       raft-ctl cas [OPTIONS] KEY NEW --version N",
     after_help = "OLD and NEW are values, or - for standard input. Leave out OLD with --old-file, \
                   and NEW with --file. If the key has a different value, nothing is changed, the \
-                  current value is printed, and the exit code is 1."
+                  current value is printed, and the exit code is 1. A swap removes the key's TTL."
 )]
 pub struct CasArgs {
     /// The key

@@ -119,25 +119,28 @@ fn may_be_file(path: &Path) -> bool {
     }
 }
 
-/// Reads a value from the argument itself, or from standard input (`-` or no argument).
+/// Reads a value from the argument itself, or from standard input (`-`). A missing argument may be
+/// an empty variable, and standard input may then belong to the script, as in a `while read` loop.
 pub fn read_value(argument: Option<&OsString>, literal: bool) -> Result<Vec<u8>, CliError> {
-    match argument {
-        Some(argument) => ValueSource::from_argument(argument, literal, "--file")?.read(),
-        None => read_missing_argument("value", "For an empty value, pass ''"),
-    }
+    let argument = argument.ok_or_else(|| {
+        CliError::usage("the value is missing; nothing was sent")
+            .hint("is a variable unset? Pass '' for an empty value, or --file - for standard input")
+    })?;
+    ValueSource::from_argument(argument, literal, "--file")?.read()
 }
 
-/// Reads standard input in place of a missing argument, which `label` names. That may be
-/// unintended, since a script may have expanded an empty variable. `hint` is for empty input.
-fn read_missing_argument(label: &str, hint: &str) -> Result<Vec<u8>, CliError> {
+/// Reads standard input in place of a missing transaction. Unlike a value, a transaction has
+/// spaces, so no script can pass it in an unquoted variable.
+fn read_missing_transaction() -> Result<Vec<u8>, CliError> {
     let bytes = read_stdin()?;
     if bytes.is_empty() {
-        let message =
-            format!("the {label} is missing, and standard input is empty; nothing was sent");
-        return Err(CliError::usage(message).hint(format!("is a variable unset? {hint}")));
+        let message = "the transaction is missing, and standard input is empty; nothing was sent";
+        return Err(
+            CliError::usage(message).hint("is a variable unset? For an empty transaction, pass ''")
+        );
     }
     let amount = output::pluralize(bytes.len() as u64, "byte", "bytes");
-    output::print_note(&format!("{label} read from standard input: {amount}"));
+    output::print_note(&format!("transaction read from standard input: {amount}"));
     Ok(bytes)
 }
 
@@ -145,7 +148,7 @@ fn read_missing_argument(label: &str, hint: &str) -> Result<Vec<u8>, CliError> {
 /// argument), or from a file (`@FILE`). Neither `-` nor `@FILE` is a valid transaction.
 pub fn read_transaction(argument: Option<&OsString>) -> Result<String, CliError> {
     let bytes = match argument.map(|argument| argument.as_bytes()) {
-        None => read_missing_argument("transaction", "For an empty transaction, pass ''")?,
+        None => read_missing_transaction()?,
         Some(b"-") => read_stdin()?,
         Some([b'@', name @ ..]) => ValueSource::File(Path::new(OsStr::from_bytes(name))).read()?,
         Some(text) => text.to_vec(),

@@ -117,7 +117,7 @@ fn shell_script_shares_connection_and_stops_at_first_failure() {
 fn shell_rejects_invalid_usage() {
     let cluster = FakeCluster::start(NodeBehavior::Healthy);
     // `put` must not read the next command as its value.
-    let output = cluster.run_with_input(&["shell"], b"put a\nput b 1\n");
+    let output = cluster.run_with_input(&["shell"], b"put a -\nput b 1\n");
     output.expect_code(2).expect_stderr("standard input has the commands, not a value");
     let output = cluster.run_with_input(&["shell"], b"put b 1\nput 'c\n");
     output.expect_code(2).expect_stderr("a quote in line 2 isn't closed");

@@ -91,7 +91,7 @@ fn text_output_is_human_readable() {
 fn binary_values_round_trip() {
     let cluster = start_cluster();
     let bytes = b"\x00\xff\xfe\n\x1b[2J";
-    cluster.run_with_input(&["put", "bytes"], bytes).expect_code(0);
+    cluster.run_with_input(&["put", "bytes", "-"], bytes).expect_code(0);
     assert_eq!(cluster.run_line("get bytes --raw").stdout_bytes, bytes);
     assert_eq!(
         cluster.run_ok("get bytes --json"),
@@ -106,8 +106,7 @@ fn implicit_read_from_stdin_prints_notice() {
     let cluster = start_cluster();
     let value = b"port 80\nname db\n";
     for (args, input, notice) in [
-        (&["put", "k"][..], &value[..], "value read from standard input: 16 bytes\n"),
-        (&["put", "k", "-"], value, ""),
+        (&["put", "k", "-"][..], &value[..], ""),
         (&["put", "k", ""], value, ""),
         (&["txn"], b"get k", "transaction read from standard input: 5 bytes\n"),
         (&["txn", "-"], b"get k", ""),
@@ -115,7 +114,7 @@ fn implicit_read_from_stdin_prints_notice() {
         let output = cluster.run_with_input(args, input);
         assert_eq!((output.code, &output.stderr[..]), (0, notice), "{args:?}");
     }
-    cluster.run_with_input(&["put", "k"], value).expect_code(0);
+    cluster.run_with_input(&["put", "k", "-"], value).expect_code(0);
     assert_eq!(
         cluster.run_line("get k --raw").stdout_bytes,
         value,
@@ -124,11 +123,16 @@ fn implicit_read_from_stdin_prints_notice() {
 }
 
 #[test]
-fn missing_value_without_input_changes_nothing() {
+fn missing_value_changes_nothing() {
     let cluster = start_cluster();
-    for line in ["put k", "put -- k", "put k --literal --ttl 1h", "put k --dry-run", "txn"] {
-        cluster.run_line(line).expect_code(2).expect_stderr("standard input is empty");
+    for line in ["put k", "put -- k", "put k --literal --ttl 1h", "put k --dry-run"] {
+        // In a `while read` loop, the input has the loop's remaining lines.
+        for input in [&b""[..], b"next line\n"] {
+            let output = cluster.run_with_input(&split_args(line), input);
+            output.expect_code(2).expect_stderr("the value is missing");
+        }
     }
+    cluster.run_line("txn").expect_code(2).expect_stderr("standard input is empty");
     assert_eq!(cluster.request_count(), 0);
     let script = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&script, "put a -\nput b -\n").unwrap();
@@ -246,7 +250,7 @@ fn scan_whose_pages_end_early_fails() {
     // This node sends only the first page of a scan.
     let cluster = start_cluster();
     for key in ["a", "b"] {
-        cluster.run_with_input(&["put", key], &vec![b'v'; 600 << 10]).expect_code(0);
+        cluster.run_with_input(&["put", key, "-"], &vec![b'v'; 600 << 10]).expect_code(0);
     }
     assert!(!cluster.run_line("scan --json").expect_code(4).stdout.contains("\"end\":true"));
 }

@@ -16,8 +16,8 @@ const CONTROL_BYTES: &[u8] = b"\x1b[2J\x07\xff\x80\x00";
 
 fn cluster_with_long_values() -> FakeCluster {
     let cluster = FakeCluster::start(NodeBehavior::Healthy);
-    cluster.run_with_input(&["put", "bytes"], &CONTROL_BYTES.repeat(500)).expect_code(0);
-    cluster.run_with_input(&["put", "text"], &b"a word, ".repeat(100)).expect_code(0);
+    cluster.run_with_input(&["put", "bytes", "-"], &CONTROL_BYTES.repeat(500)).expect_code(0);
+    cluster.run_with_input(&["put", "text", "-"], &b"a word, ".repeat(100)).expect_code(0);
     cluster
 }
 
