@@ -27,6 +27,7 @@ mod history;
 mod hub;
 mod polls;
 mod prepared;
+mod reused_numbers;
 mod scans;
 mod streams;
 mod summary;
@@ -210,6 +211,10 @@ impl MachineService for StoreService {
         unapplied: UnappliedEntries<'_>,
     ) -> Result<(), RequestError> {
         self.collection_guard.check(command, &self.state_machine, unapplied)
+    }
+
+    fn are_different_writes(&self, first: &[u8], later: &[u8]) -> bool {
+        reused_numbers::are_different_writes(first, later)
     }
 
     fn growth(&self, command: &[u8]) -> Option<StateGrowth> {

@@ -327,7 +327,9 @@ impl Client {
     /// Assigns the sequence number `seq` in the session `name` to the next write. You can reuse the
     /// same name and number, even from another process: the write is applied only once, as long as
     /// the session has the number cached. A session caches its last 1,024 sequence numbers, until
-    /// it is closed or times out for lack of writes.
+    /// it is closed or times out for lack of writes. A different write with a used number has no
+    /// effect. The store rejects it if the first write is recent, and otherwise repeats that one's
+    /// response.
     ///
     /// Sequence number 1 opens the session if it doesn't exist, so reusing number 1 after the
     /// session has expired applies the write again. An application that may retry that late should

@@ -3,9 +3,9 @@
 //! A client's writes are admitted in *runs*, and a single write is a run of one. What holds for all
 //! writes of a run is looked up once, as its [`RunRules`].
 
-use raft_model::{EntryKind, Index, LogId};
+use raft_model::{EntryKind, Index, IndexRange, LogId};
 use raft_state::machine::command::Envelope;
-use raft_state::machine::users::PermissionChange;
+use raft_state::machine::users::{PermissionChange, extract_command};
 
 use super::Driver;
 use super::access::{RunAuthor, authorize_enabling};
@@ -13,7 +13,7 @@ use super::capacity::held_reply_bytes;
 use super::clients::RequestError;
 use super::consensus::ClientId;
 use super::flow::WriteId;
-use super::log::Proposal;
+use super::log::{Log, Proposal};
 
 /// An upper bound on what a run adds to the memory estimate, per byte of its frames. The overhead
 /// of cached entries, and their user's name, dominate for the shortest frames.
@@ -118,7 +118,7 @@ impl Driver {
             author.authorize(command.bytes, command.session_name(), self.replica.machine())?;
         }
         if let Some(write) = rules.write_id(command)
-            && let Some(verdict) = self.find_earlier_attempt(write, applied_before)
+            && let Some(verdict) = self.find_earlier_attempt(write, command.bytes, applied_before)
         {
             return Ok(verdict);
         }
@@ -149,23 +149,39 @@ impl Driver {
         self.members.check_feature_level(&self.consensus, &self.replica, required)
     }
 
+    /// A different write with the same number is no attempt. It gets its own entry, and is rejected
+    /// when that is applied, since only then is it certain which write has taken the number.
     #[inline(always)]
     fn find_earlier_attempt(
         &mut self,
         write: WriteId<'_>,
+        command: &[u8],
         applied_before: Option<Index>,
     ) -> Option<Verdict> {
-        let Driver { consensus, replica, flow, .. } = self;
-        let term = consensus.leader_term()?;
-        if let Some(before) = applied_before.filter(|index| *index < replica.applied_index())
+        let term = self.consensus.leader_term()?;
+        if let Some(before) = applied_before.filter(|index| *index < self.replica.applied_index())
             && let Some((entry, _)) =
-                replica.common_state().cached_response(&write.session, write.user)
+                self.replica.common_state().cached_response(&write.session, write.user)
             && entry.index > before
         {
-            return Some(Verdict::Repeat);
+            return (!self.has_different_write(entry.index, command)).then_some(Verdict::Repeat);
         }
-        let index = flow.find_earlier_attempt(replica, write)?;
-        Some(Verdict::Join(LogId::new(term, index)))
+        let index = self.flow.find_earlier_attempt(&self.replica, write)?;
+        (!self.has_different_write(index, command)).then(|| Verdict::Join(LogId::new(term, index)))
+    }
+
+    /// Whether `command` is certainly no retry of the entry at `index`. That is unknown once the
+    /// entry has left the cache.
+    #[cold]
+    pub(super) fn has_different_write(&mut self, index: Index, command: &[u8]) -> bool {
+        let find = |log: &Log| log.cache().slices(IndexRange { first: index, last: index }).next();
+        let batch = find(&self.log).or_else(|| {
+            // The cache doesn't show the latest entries until they are sealed.
+            self.log.seal();
+            find(&self.log)
+        });
+        let first = batch.as_ref().and_then(|batch| extract_command(batch.entry(index)?));
+        first.is_some_and(|first| self.replica.machine().are_different_writes(first, command))
     }
 
     /// Whether any command may add this much memory. Fails if the node takes no write at all.

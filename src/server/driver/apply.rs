@@ -11,11 +11,12 @@ use raft_model::events::LogEvent;
 use raft_model::{Batch, CertificateId, EntryKind, EntryRef, LogId, SnapshotId};
 use raft_state::machine::apply::ApplyResult;
 use raft_state::machine::checkpoint::CheckpointReport;
+use raft_state::machine::users::extract_command;
 use raft_wire::ReplyBody;
 
 use super::Driver;
 use super::clients::RequestError;
-use super::consensus::{FatalError, NodeEvent};
+use super::consensus::{FatalError, NodeEvent, Waiter};
 use super::iteration::{IterationBudget, SHARED_STEP_WEIGHT};
 use super::replica::DecidedWrite;
 use super::service::{AppliedRun, MachineState};
@@ -105,7 +106,7 @@ impl Driver {
                     let id = applied.executed_by.unwrap_or(entry.id());
                     let response = &run.responses[applied.response.clone()];
                     for retry in retries {
-                        self.clients.complete_write(self.consensus.now(), retry, id, response);
+                        self.complete_write(retry, entry, id, response);
                     }
                 }
                 if applied.executed_by.is_none()
@@ -160,12 +161,26 @@ impl Driver {
         if let Some(frames) = execution.take_reply(entry.id()) {
             return clients.complete_executed_write(consensus.now(), waiter, frames);
         }
-        clients.complete_write(
-            consensus.now(),
-            waiter,
-            executed_by.unwrap_or(entry.id()),
-            response,
-        );
+        self.complete_write(waiter, entry, executed_by.unwrap_or(entry.id()), response);
+    }
+
+    /// Sends the response of the entry `executed_by`, unless that is the response to a different
+    /// write, whose sequence number `entry` has reused.
+    #[inline(always)]
+    fn complete_write(
+        &mut self,
+        waiter: Waiter,
+        entry: EntryRef<'_>,
+        executed_by: LogId,
+        response: &[u8],
+    ) {
+        let index = executed_by.index;
+        if index != entry.id().index
+            && extract_command(entry).is_some_and(|later| self.has_different_write(index, later))
+        {
+            return self.clients.reject_logged_write(waiter, &RequestError::ReusedNumber { index });
+        }
+        self.clients.complete_write(self.consensus.now(), waiter, executed_by, response);
     }
 
     /// Handles a checkpoint, at which the node may take a snapshot.

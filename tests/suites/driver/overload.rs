@@ -302,6 +302,32 @@ fn retry_of_a_waiting_write_is_not_replicated() {
 }
 
 #[test]
+fn different_write_with_a_used_number_is_rejected() {
+    // The first write is in the log, or waits for the window. In the last case, it is applied
+    // while the others still wait.
+    for (bytes_before, bytes_between) in [(1, 1), (300_000, 1), (300_000, 1 << 20)] {
+        let (mut cluster, leader) = start_cluster();
+        stall_followers(&mut cluster, leader);
+        cluster.send(leader, 0, put("before", bytes_before));
+        let first = cluster.send(leader, 0, numbered_put(5, 1, 1));
+        cluster.send_as(OTHER, leader, 0, put("between", bytes_between));
+        let later =
+            [2, 2, 1].map(|bytes| cluster.send_as(OTHER, leader, 0, numbered_put(5, 1, bytes)));
+        cluster.stalled_log_threads.clear();
+        assert_eq!(cluster.wait_for_outcome(first), "done");
+        let outcomes = later.map(|request| cluster.wait_for_outcome(request));
+        assert_eq!(outcomes, ["bad_request", "bad_request", "done"]);
+
+        // Now it is applied. A retry must not get a response by joining the other write's entry.
+        stall_followers(&mut cluster, leader);
+        let later = [2, 2, 1].map(|bytes| cluster.send(leader, 0, numbered_put(5, 1, bytes)));
+        cluster.stalled_log_threads.clear();
+        let outcomes = later.map(|request| cluster.wait_for_outcome(request));
+        assert_eq!(outcomes, ["bad_request", "bad_request", "done"]);
+    }
+}
+
+#[test]
 fn write_of_another_user_session_or_number_joins_nothing() {
     let (mut cluster, leader) = cluster_with_auth(large_writes());
     cluster.authenticate(OTHER, leader, &ClientIdentity::Token(token("both")));

@@ -92,8 +92,12 @@ impl Clients {
 
     /// Rejects a write because a different entry was applied at its index.
     pub(crate) fn reject_replaced_write(&mut self, waiter: Waiter) {
+        self.reject_logged_write(waiter, &RequestError::Replaced);
+    }
+
+    pub(crate) fn reject_logged_write(&mut self, waiter: Waiter, error: &RequestError) {
         self.metrics.failed_writes += 1;
-        self.reject(waiter.client, waiter.request_id, &RequestError::Replaced);
+        self.reject(waiter.client, waiter.request_id, error);
     }
 
     /// Responds to a write whose outcome is unknown: it may still take effect.

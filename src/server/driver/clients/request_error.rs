@@ -45,6 +45,11 @@ pub enum RequestError {
          changed: compare its version instead"
     )]
     ComparesCollection { key: String },
+    #[error(
+        "the session has used this sequence number for a different write, in entry {index}; \
+         nothing was changed: give each write its own number"
+    )]
+    ReusedNumber { index: Index },
     /// A custom state machine rejected the command with this error.
     #[error("the state machine rejected the command: {0}; nothing was changed")]
     CommandFailed(String),
@@ -291,6 +296,7 @@ impl RequestError {
             | Self::NotAScan
             | Self::LinkOutOfOrder
             | Self::ComparesCollection { .. }
+            | Self::ReusedNumber { .. }
             | Self::CommandFailed(_)
             | Self::WrongTerm { .. }
             | Self::QueryFailed(_)

@@ -90,6 +90,11 @@ pub trait MachineService: StreamService + Any + Send {
     ) -> Result<(), RequestError> {
         Ok(())
     }
+    /// Whether `later` is certainly no retry of `first`, whose session and sequence number it has.
+    /// Different bytes don't prove that: a client may encode each attempt anew.
+    fn are_different_writes(&self, _first: &[u8], _later: &[u8]) -> bool {
+        false
+    }
     /// How a command may grow the state, or `None` if it can't.
     fn growth(&self, command: &[u8]) -> Option<StateGrowth>;
     /// Checks that a user may send a command, apart from the session in its envelope.

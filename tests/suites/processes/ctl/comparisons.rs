@@ -1,4 +1,5 @@
-//! Tests that no comparison of values takes a Redis collection for an empty value.
+//! Tests that no comparison of values takes a Redis collection for an empty value, and that no
+//! write is taken for the retry of another.
 
 use std::thread;
 
@@ -83,6 +84,32 @@ fn collection_satisfies_no_comparison_of_values() {
     redis_query::<()>(&mut redis, "RPUSH k a").unwrap();
     assert_eq!(swap_once(), original_response);
     assert_eq!(redis_query(&mut redis, "LLEN k"), Ok(1));
+}
+
+#[test]
+fn only_the_same_write_may_reuse_a_sequence_number() {
+    let (cluster, gate) = cluster_with_gate(&ClusterSpec::SINGLE_NODE);
+    let ctl = |args: &[&str]| run(cluster.ctl_command("--client-id job --seq 1").args(args));
+    let response = ctl(&["put", "k", "1"]).expect_code(0);
+    for args in [&["put", "k", "2"][..], &["put", "other", "1"], &["del", "k"], &["txn", "del k"]] {
+        assert_contains(&ctl(args).expect_code(2), &["for a different write"]);
+    }
+    assert_eq!(ctl(&["put", "k", "1"]).expect_code(0), response);
+    assert_eq!(cluster.ctl("scan"), "\"k\" = \"1\"\n");
+
+    // The gate turns each of these Unix times into another step, as it would for a late retry.
+    let mut redis = gate.connect();
+    let mut once = |command: &str| redis_query::<()>(&mut redis, &format!("RAFT.ONCE s {command}"));
+    for (seq, command) in (1..).zip(["SET k v XX EXAT", "EXPIREAT k"]) {
+        for time in [4_000_000_000_u64, 3_900_000_000] {
+            assert_eq!(once(&format!("{seq} {command} {time}")), Ok(()));
+        }
+    }
+    assert_eq!(once("3 SET k v EXAT 1"), Ok(()));
+    assert_eq!(once("3 SET k v EXAT 4000000000"), Ok(()));
+    for command in ["1 SET k other XX EXAT 4000000000", "2 EXPIREAT other 4000000000"] {
+        assert_contains(&once(command).unwrap_err().to_string(), &["for a different write"]);
+    }
 }
 
 /// Many swaps arrive while the entry that creates the list is in the log, but not yet applied.

@@ -70,7 +70,7 @@ codes! {
     ChangesGone "changes_gone" NegativeResult "error"
         "No node retains the changes since the requested entry; none was printed."
     BadRequest "bad_request" Usage "refused"
-        "The node can't understand the request."
+        "The node can't understand the request, or --seq was used for a different write."
     TooLarge "too_large" Usage "refused"
         "A key, a value or the whole request is too large."
     NotANumber "not_a_number" Usage "refused"

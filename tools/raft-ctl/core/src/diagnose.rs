@@ -128,14 +128,7 @@ pub fn has_lookup_failure(attempts: &[Attempt]) -> bool {
 /// Returns the hint to show when every node failed with one of `errors`.
 pub fn unreachable_hint<'a>(errors: impl Iterator<Item = &'a ClientError>) -> &'static str {
     let errors: Vec<&ClientError> = errors.collect();
-    let has_rejection = |expected: HelloRejection| {
-        errors.iter().any(|error| match error {
-            ClientError::Refused(rejection) => {
-                matches!(rejection.reason, RejectionReason::Door { code, .. } if code == expected)
-            }
-            ClientError::Unknown(_) => false,
-        })
-    };
+    let has_rejection = |code| errors.iter().any(|error| error.is_handshake_rejected_as(&[code]));
     if has_rejection(HelloRejection::AUTHENTICATION) {
         AUTH_HINT
     } else if has_rejection(HelloRejection::STRANGER) {
@@ -416,6 +409,8 @@ fn node_error(code: RejectionCode, text: &str, context: &Context) -> CliError {
         ),
         RejectionCode::TooLarge => error(ErrorCode::TooLarge)
             .hint("MaxValueSize in raft.ini sets the limit; nothing was written"),
+        // The likely cause is a reused number, which the node's text explains.
+        RejectionCode::BadRequest if context.global.seq.is_some() => error(ErrorCode::BadRequest),
         RejectionCode::BadRequest => error(ErrorCode::BadRequest)
             .hint("raft-ctl and the node may have different versions; nothing was written"),
         RejectionCode::Transferring => error(ErrorCode::Transferring).hint(RETRY_HINT),
