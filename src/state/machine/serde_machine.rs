@@ -16,8 +16,9 @@ use super::{Context, Error, SnapshotChunks, StateMachine, default_hash};
 /// of up to a few megabytes. Use `BTreeMap` and `BTreeSet`: the iteration order of a `HashMap`
 /// differs between nodes.
 ///
-/// The encoding turns `Some(None)` and `Some(())` into `None`, so use an enum for such values. The
-/// node warns of them, and keeps its log instead of a snapshot that it can't decode again.
+/// The encoding turns `Some(None)` and `Some(())` into `None`, so use an enum for such values. A
+/// command, query or answer with one is rejected, and a reply causes a warning. The node keeps its
+/// log instead of a snapshot that wouldn't restore the same state.
 ///
 /// ```
 /// # mod raft_node { pub use raft_state::machine; }
@@ -120,7 +121,7 @@ impl<M: SerdeMachine> VerifiedSnapshots for M {
             let decoded: M = catch_panic("decode its state", || Ok(decode_own_snapshot(&chunk)))
                 .unwrap_or_else(|_| Err("`Deserialize` panics".into()))
                 .map_err(|error| UnrestorableError(error.to_string()))?;
-            fingerprint.compare(ValueKind::State, &decoded);
+            fingerprint.compare(ValueKind::State, &decoded).map_err(UnrestorableError)?;
             Ok(chunk)
         }))
     }

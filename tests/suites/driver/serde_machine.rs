@@ -287,7 +287,7 @@ fn command_that_an_earlier_version_cannot_decode_is_not_logged() {
 
 /// A process warns only once, so no other test in this suite may cause these warnings.
 #[test]
-fn first_lossy_state_and_answer_are_reported_once() {
+fn lossy_state_is_reported_once_and_gives_no_snapshot_or_answer() {
     log::set_logger(&WarningLogger).unwrap();
     log::set_max_level(log::LevelFilter::Warn);
     let (mut cluster, leader) = registry_cluster(ClusterSpec::single_node());
@@ -297,17 +297,21 @@ fn first_lossy_state_and_answer_are_reported_once() {
         assert_eq!(propose(&mut cluster, leader, &Command::LiftLimit), "done");
         // An idle second causes a checkpoint.
         cluster.run_ms(2500);
-        let mut query = Vec::new();
-        encode_query("registry", &to_cbor(&()).unwrap(), &mut query);
-        let consistency = Consistency::Linearizable;
-        cluster.call(leader, RequestBody::Read { consistency, query: query.into() });
     }
-    request_snapshot(&mut cluster, leader);
     let warnings = WARNINGS.take();
-    let [state, answer] = &warnings[..] else { panic!("{warnings:?}") };
+    let [state] = &warnings[..] else { panic!("{warnings:?}") };
     assert!(
         state.starts_with("the state has `Some(None)`") && state.contains("`limit`"),
         "{state}"
     );
-    assert!(answer.starts_with("an answer has `Some(None)`"), "{answer}");
+
+    let mut query = Vec::new();
+    encode_query("registry", &to_cbor(&()).unwrap(), &mut query);
+    let read = RequestBody::Read { consistency: Consistency::Linearizable, query: query.into() };
+    for request in [read, RequestBody::TakeSnapshot] {
+        let reply = cluster.call(leader, request);
+        let ReplyBody::Refused { text, .. } = reply else { panic!("{reply:?}") };
+        assert!(text.contains("has `Some(None)`"), "{text}");
+    }
+    assert!(snapshot_problem(&mut cluster, leader).is_some());
 }

@@ -41,7 +41,8 @@ impl SerdeMachine for Settings {
     type Command = Command;
     type Reply = Option<()>;
     type Query = ();
-    type Answer = Option<Entry>;
+    /// The first entry, and whether the limit was lifted.
+    type Answer = (Option<Entry>, bool);
 
     fn apply(&mut self, _: &Context<'_>, command: Command) -> Option<()> {
         match command {
@@ -54,8 +55,8 @@ impl SerdeMachine for Settings {
         None
     }
 
-    fn query(&self, _: &Context<'_>, (): ()) -> Option<Entry> {
-        self.entries.first().cloned()
+    fn query(&self, _: &Context<'_>, (): ()) -> (Option<Entry>, bool) {
+        (self.entries.first().cloned(), self.limit == Some(None))
     }
 }
 
@@ -92,6 +93,11 @@ fn node_restarts_after_restorable_and_unrestorable_snapshots() {
     let mut client = session_client(&node);
     client.propose::<Settings>(&Command::SetHost).unwrap();
     eventually(|| client.take_snapshot());
+    let error = client.propose::<Settings>(&Command::Ignore(Some(None))).unwrap_err().to_string();
+    assert!(error.contains("`Some(None)`") && error.contains("nothing was sent"), "{error}");
+    client.propose::<Settings>(&Command::LiftLimit).unwrap();
+    let error = client.take_snapshot().unwrap_err();
+    assert!(error.to_string().contains("`limit`"), "{error}");
     client.propose::<Settings>(&Command::AddQuota).unwrap();
     let error = client.take_snapshot().unwrap_err();
     assert!(error.to_string().contains("u128"), "{error}");
@@ -100,5 +106,5 @@ fn node_restarts_after_restorable_and_unrestorable_snapshots() {
     node.shut_down().unwrap();
 
     let node = Node::<Settings>::start(hosts.options(1)).unwrap();
-    assert_eq!(eventually(|| node.client().query::<Settings>(&())).answer, Some(host()));
+    assert_eq!(eventually(|| node.client().query::<Settings>(&())).answer, (Some(host()), true));
 }

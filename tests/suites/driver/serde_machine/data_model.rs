@@ -78,27 +78,33 @@ fn load_snapshot<T: State>(content: &[u8]) -> Result<T, Error> {
 enum Outcome {
     Restored,
     Discarded,
-    Warned,
 }
 
-/// Checks that a value is never lost or changed silently, and that no warning is unfounded.
+/// Checks that a value is never lost or changed, and that no report of a change is unfounded.
 fn snapshot_outcome<T: State>(value: T) -> Outcome {
     let check = move || {
+        // A process warns only once, and another test expects that warning.
         lossy::start_recording();
-        let Ok(content) = take_snapshot(Holder(vec![value.clone()])) else {
-            return Outcome::Discarded;
+        let old_content = take_old_snapshot(&value);
+        let content = match take_snapshot(Holder(vec![value.clone()])) {
+            Ok(content) => content,
+            Err(error) => {
+                if error.contains("that is decoded as") {
+                    assert_ne!(load_snapshot::<T>(&old_content).unwrap(), value, "{error}");
+                }
+                return Outcome::Discarded;
+            }
         };
-        let has_warned = lossy::stop_recording().is_some();
-        assert_eq!(content, take_old_snapshot(&value), "the encoding has changed");
+        assert_eq!(content, old_content, "the encoding has changed");
         let restored: T = load_snapshot(&content).unwrap();
-        assert_eq!(has_warned, restored != value, "{value:?} became {restored:?}");
+        assert_eq!(restored, value);
         let bytes = to_cbor(&value).unwrap();
         if let Ok(old) = from_cbor::<T>(&bytes)
             && to_cbor(&old).unwrap() == bytes
         {
             assert_eq!(restored, old, "the meaning has changed");
         }
-        if has_warned { Outcome::Warned } else { Outcome::Restored }
+        Outcome::Restored
     };
     // Unoptimized code needs a large stack for the deeply nested values.
     thread::Builder::new().stack_size(64 << 20).spawn(check).unwrap().join().unwrap()
@@ -287,7 +293,7 @@ proptest! {
     }
 
     #[test]
-    fn no_value_is_lost_or_changed_silently(value in nested(any_leaf())) {
+    fn no_value_is_lost_or_changed(value in nested(any_leaf())) {
         snapshot_outcome(value);
     }
 }
@@ -377,9 +383,9 @@ fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<u
 }
 
 #[test]
-fn only_a_value_that_changes_causes_a_warning() {
-    assert_eq!(snapshot_outcome(Some(())), Outcome::Warned);
-    assert_eq!(snapshot_outcome(Untagged::Large(1)), Outcome::Warned);
+fn snapshot_is_discarded_only_if_a_value_changes() {
+    assert_eq!(snapshot_outcome(Some(())), Outcome::Discarded);
+    assert_eq!(snapshot_outcome(Untagged::Large(1)), Outcome::Discarded);
     assert_eq!(snapshot_outcome(Patch { limit: Some(None) }), Outcome::Restored);
 }
 

@@ -1,9 +1,12 @@
 //! Detects values that the encoding changes, such as `Some(None)`, which is decoded as `None`. The
 //! encoding can't be fixed, because nodes of different versions must agree on it.
 //!
-//! A check decodes the value again, and compares the two traces. That is too slow
-//! for every value. So a process checks each snapshot, but other values only if they have a null
-//! inside a `Some`, and warns once for each kind. While the simulator records, it checks them all.
+//! A check decodes the value again, and compares the two traces. That is too slow for every value.
+//! So a process checks each snapshot, but other values only if they have a null inside a `Some`.
+//! While the simulator records, it checks them all.
+//!
+//! A snapshot, request or answer that would change is rejected. A hash or a reply can't fail, since
+//! the command has been applied, so the process only warns, once for each kind.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -19,7 +22,7 @@ use super::{from_cbor, to_cbor};
 use crate::machine::Error;
 use crate::machine::custom::catch_panic;
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ValueKind {
     State,
     Request,
@@ -63,15 +66,20 @@ fn is_recording() -> bool {
 }
 
 impl ValueKind {
-    /// Reports a problem, which completes the sentence "the state ...".
-    fn report(self, problem: &str) {
-        let (subject, target) = match self {
-            ValueKind::State => ("the state", log_target::NODE),
-            ValueKind::Request => ("a command or query", log_target::CLIENT),
-            ValueKind::Reply => ("a reply", log_target::NODE),
-            ValueKind::Answer => ("an answer", log_target::NODE),
+    /// Turns a problem into a sentence, such as "the state has ...".
+    fn describe(self, problem: &str) -> String {
+        let subject = match self {
+            ValueKind::State => "the state",
+            ValueKind::Request => "a command or query",
+            ValueKind::Reply => "a reply",
+            ValueKind::Answer => "an answer",
         };
-        let detail = format!("{subject} {problem}");
+        format!("{subject} {problem}")
+    }
+
+    fn report(self, problem: &str) {
+        let target = if self == ValueKind::Request { log_target::CLIENT } else { log_target::NODE };
+        let detail = self.describe(problem);
         if is_recording() {
             RECORDING.with_borrow_mut(|recording| _ = recording.finding.get_or_insert(detail));
         } else if !HAS_WARNED[self as usize].swap(true, Ordering::Relaxed) {
@@ -79,18 +87,23 @@ impl ValueKind {
         }
     }
 
-    /// Encodes a value, and reports if its receiver would get something else from `decode`.
+    /// Encodes a value, and reports if its receiver would get something else from `decode`. For a
+    /// request or an answer, that is also an error.
     pub(crate) fn encode<T: Serialize>(
         self,
         value: &T,
         decode: fn(&[u8]) -> Result<T, Error>,
     ) -> Result<Vec<u8>, Error> {
         let bytes = to_cbor(value)?;
-        let has_warned = HAS_WARNED[self as usize].load(Ordering::Relaxed);
-        if is_recording() || (!has_warned && find_null_in_some(value).is_some()) {
+        let may_fail = matches!(self, ValueKind::Request | ValueKind::Answer);
+        let needs_check = may_fail || !HAS_WARNED[self as usize].load(Ordering::Relaxed);
+        if is_recording() || (needs_check && find_null_in_some(value).is_some()) {
             // A bug in `Deserialize` must not stop a node that only encodes.
             match catch_panic("decode a value", || Ok(decode(&bytes))) {
-                Ok(Ok(decoded)) => Fingerprint::of(value).compare(self, &decoded),
+                Ok(Ok(decoded)) => match Fingerprint::of(value).compare(self, &decoded) {
+                    Err(change) if may_fail => return Err(change.into()),
+                    _ => {}
+                },
                 Ok(Err(error)) => self.report(&format!("can't be decoded again: {error}")),
                 Err(_) => self.report("can't be decoded again: `Deserialize` panics"),
             }
@@ -147,8 +160,8 @@ impl Fingerprint {
         Fingerprint(digests)
     }
 
-    /// Reports the first place where `decoded` differs from the original value.
-    pub(crate) fn compare(&self, kind: ValueKind, decoded: &impl Serialize) {
+    /// Reports and returns the first place where `decoded` differs from the original value.
+    pub(crate) fn compare(&self, kind: ValueKind, decoded: &impl Serialize) -> Result<(), String> {
         let mut originals = self.0.iter().copied();
         let (mut sum, mut difference) = (0_u64, None);
         trace(decoded, &mut |token, field| {
@@ -161,8 +174,11 @@ impl Fingerprint {
         // The sums are equal if only the order differs, as in a `HashMap`.
         if sum != self.0.iter().copied().map(u64::from).sum::<u64>() {
             let (was_some, field) = difference.unwrap_or_default();
-            kind.report(&describe_change(was_some, field));
+            let change = describe_change(was_some, field);
+            kind.report(&change);
+            return Err(kind.describe(&change));
         }
+        Ok(())
     }
 }
 
