@@ -1,6 +1,7 @@
 //! The state of one connection: its socket, its read and write buffers, and the identity of the
 //! remote side. That identity comes from the hello; see `handshake`.
 
+use std::cell::OnceCell;
 use std::io::{self, IoSlice, Read, Write};
 use std::net::SocketAddr;
 
@@ -81,6 +82,8 @@ pub(crate) struct Connection<S> {
     pub(crate) stream: S,
     pub(crate) transport: Transport,
     pub(crate) remote_addr: SocketAddr,
+    /// Whether that is an address of this host. Finding out takes a probe of the route.
+    pub(crate) is_from_this_host: OnceCell<bool>,
     pub(crate) stage: ConnectionStage,
     pub(crate) reader: FrameReader,
     pub(crate) send_queue: SendQueue,
@@ -200,6 +203,7 @@ impl<S: Read + Write> Connection<S> {
             stream,
             transport: Transport::Plain,
             remote_addr,
+            is_from_this_host: OnceCell::new(),
             stage,
             reader,
             send_queue: SendQueue::default(),

@@ -112,6 +112,8 @@ pub struct Server<I: Io> {
     own_hosts: OwnHosts,
     /// Some of the hosts that were served only because the node is open to all.
     served_strangers: BTreeSet<IpAddr>,
+    /// The members' hosts when they were last probed, and whether all of them are this host.
+    probed_members: Option<(Vec<String>, bool)>,
     /// The committed configuration that the certificates of clients were last checked against.
     certificates_checked_index: Index,
     /// When the node started shutting down.
@@ -174,6 +176,7 @@ impl<I: Io> Server<I> {
             tls: TlsState::disabled(),
             own_hosts: OwnHosts::default(),
             served_strangers: BTreeSet::new(),
+            probed_members: None,
             certificates_checked_index: Index::ZERO,
             stopping_since: None,
         };

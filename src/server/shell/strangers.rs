@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use log::Level;
 use raft_model::{Boot, Epoch, LogId, StartNumber, Term};
-use raft_ops::config::{Address, TlsConfig, TlsMode};
+use raft_ops::config::{Address, TlsConfig, TlsMode, is_loopback_host};
 use raft_wire::{ConnectionKind, Hello, HelloRejection, PeerInfo, SourceAddresses};
 
 use super::Server;
@@ -65,8 +65,16 @@ impl<I: Io> Server<I> {
         let is_vouched_for = is_node_of_cluster
             || self.tls.mode() == TlsMode::Require
             || self.authenticator(id).has_credential(hello)
-            || self.io.is_this_host(ip);
+            || self.is_from_this_host(id);
         (!is_vouched_for).then_some(ip)
+    }
+
+    /// Probes the route only once for each connection.
+    fn is_from_this_host(&self, id: ConnectionId) -> bool {
+        self.connections.get(id).is_some_and(|connection| {
+            let probe = || self.io.is_this_host(connection.remote_addr.ip().to_canonical());
+            *connection.is_from_this_host.get_or_init(probe)
+        })
     }
 
     /// Handles a hello now, or once the host names have been looked up.
@@ -207,14 +215,22 @@ impl<I: Io> Server<I> {
 
     /// Whether a client has no TLS, although it or a member is on another host. Permissions can't
     /// work like that, since clients send no token over a network in plaintext.
-    pub(super) fn is_exposed(&self, id: ConnectionId) -> bool {
-        let is_local =
-            |host: &String| host.parse().map_or(host == "localhost", |ip| self.io.is_this_host(ip));
-        self.connections.get(id).is_some_and(|connection| {
-            matches!(connection.transport, Transport::Plain)
-                && !(self.io.is_this_host(connection.remote_addr.ip())
-                    && self.member_hosts().iter().all(is_local))
-        })
+    pub(super) fn is_exposed(&mut self, id: ConnectionId) -> bool {
+        self.connections.get(id).is_some_and(|it| matches!(it.transport, Transport::Plain))
+            && !(self.is_from_this_host(id) && self.are_members_on_this_host())
+    }
+
+    /// Probes the routes only if the members' hosts have changed.
+    fn are_members_on_this_host(&mut self) -> bool {
+        let hosts = self.member_hosts();
+        if let Some((_, are_local)) = self.probed_members.as_ref().filter(|it| it.0 == hosts) {
+            return *are_local;
+        }
+        let are_local = hosts.iter().all(|host| {
+            is_loopback_host(host) || host.parse().is_ok_and(|ip| self.io.is_this_host(ip))
+        });
+        self.probed_members = Some((hosts, are_local));
+        are_local
     }
 
     /// Returns the source addresses for a handshake with a peer, and watches them from now on.
