@@ -41,6 +41,7 @@ mod index_range;
 mod initial_state;
 mod lineage;
 pub mod log_target;
+mod login_reason;
 mod message;
 pub mod names;
 mod permission_entries;
@@ -76,6 +77,7 @@ pub use ids::{Round, WriteSeq};
 pub use index_range::{IndexRange, TermRun};
 pub use initial_state::{InitialState, StoredCommit};
 pub use lineage::Lineage;
+pub use login_reason::LoginReason;
 pub use message::{
     AppendEntries, AppendEntriesReply, InstallSnapshot, InstallSnapshotReply, Message, MessageBody,
     PeerMatch, ReadIndexId, SnapshotProgress,

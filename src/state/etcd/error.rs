@@ -3,11 +3,15 @@
 
 use std::borrow::Cow;
 
+use raft_model::LoginReason;
+
 /// The reason that an etcd request failed: a gRPC status code and a message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct EtcdError {
     pub code: Code,
     pub message: Cow<'static, str>,
+    /// Set if the gate has rejected a client because it must log in.
+    pub login_reason: Option<LoginReason>,
 }
 
 crate::enumerations! {
@@ -32,7 +36,8 @@ crate::enumerations! {
 /// Declares error constants. Each is written as `NAME = StatusCode "message";`.
 macro_rules! etcd_errors {
     ($($name:ident = $code:ident $text:literal;)*) => {$(
-        pub const $name: EtcdError = EtcdError { code: Code::$code, message: Cow::Borrowed($text) };
+        pub const $name: EtcdError =
+            EtcdError { code: Code::$code, message: Cow::Borrowed($text), login_reason: None };
     )*};
 }
 
@@ -64,7 +69,7 @@ etcd_errors! {
 
 impl EtcdError {
     pub fn new(code: Code, message: impl Into<Cow<'static, str>>) -> EtcdError {
-        EtcdError { code, message: message.into() }
+        EtcdError { code, message: message.into(), login_reason: None }
     }
 
     /// Creates an error from a numeric gRPC status code. An unknown code becomes

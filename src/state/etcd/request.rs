@@ -278,7 +278,7 @@ impl EtcdResponse {
 }
 
 impl From<EtcdError> for EtcdResponse {
-    fn from(EtcdError { code, message }: EtcdError) -> EtcdResponse {
+    fn from(EtcdError { code, message, .. }: EtcdError) -> EtcdResponse {
         EtcdResponse { code: code as u32, message: message.into_owned(), ..EtcdResponse::default() }
     }
 }

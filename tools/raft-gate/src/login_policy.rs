@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use raft_model::LoginReason;
 use raft_ops::config::GateConfig;
 
 /// The setting `RequireLogin`.
@@ -11,15 +12,6 @@ pub(crate) enum LoginPolicy {
     Never,
     /// The setting is unset: clients on other hosts must log in, and all while the gate is an admin.
     Automatic,
-}
-
-/// Why a client must log in.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum LoginReason {
-    /// The operator has asked for it.
-    Configured,
-    OtherHost,
-    GateIsAdmin,
 }
 
 impl LoginPolicy {
@@ -43,25 +35,6 @@ impl LoginPolicy {
             LoginPolicy::Automatic if is_other_host => Some(LoginReason::OtherHost),
             LoginPolicy::Automatic if is_gate_admin => Some(LoginReason::GateIsAdmin),
             LoginPolicy::Automatic | LoginPolicy::Never => None,
-        }
-    }
-}
-
-impl LoginReason {
-    /// How a client gets in, if the operator hasn't asked for the login and so may not expect it.
-    pub(crate) const fn advice(self) -> Option<&'static str> {
-        match self {
-            LoginReason::Configured => None,
-            LoginReason::OtherHost => Some(
-                "Clients on other hosts must log in at this gate, with a token from `raft-ctl user \
-                 token NAME` as the password. To let in anyone who can reach it, write \
-                 RequireLogin = False in [Gate] of its raft.ini, and restart it.",
-            ),
-            LoginReason::GateIsAdmin => Some(
-                "This gate's own user is an admin, so clients must log in, with a token from \
-                 `raft-ctl user token NAME` as the password. To serve them without a login, start \
-                 the gate with the --token-file of another user, or with RequireLogin = False.",
-            ),
         }
     }
 }

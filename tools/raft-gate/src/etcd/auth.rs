@@ -14,7 +14,7 @@ use raft_commands::etcd::error::{
     AUTH_FAILED, AUTH_NOT_ENABLED, EtcdError, INVALID_AUTH_TOKEN, NO_LEADER, PERMISSION_DENIED,
     USER_EMPTY,
 };
-use raft_model::{AuditKind, Index};
+use raft_model::{AuditKind, Index, LoginReason};
 use raft_ops::daemon;
 use raft_state::kv::{TokenHash, UserQuery, UserQueryResponse};
 use raft_wire::{Consistency, ReplyBody};
@@ -25,7 +25,6 @@ use super::messages::{AuthenticateRequest, AuthenticateResponse, TxnRequest};
 use super::retries::RequestSize;
 use super::upstream::Upstream;
 use crate::audit;
-use crate::login_policy::LoginReason;
 
 /// The result of looking up a token in the cluster.
 struct TokenOwner {
@@ -39,8 +38,8 @@ impl ApiState {
     /// Writes an audit record if `error` is an authentication or permission error.
     pub(super) fn audit_denial(&self, user: &UserIdentity, address: SocketAddr, error: &EtcdError) {
         // `UserIdentity::Gate` means that the client presented neither a token nor a certificate.
-        let is_anonymous =
-            is_login_error(error) || (*error == INVALID_AUTH_TOKEN && *user == UserIdentity::Gate);
+        let is_anonymous = error.login_reason.is_some()
+            || (*error == INVALID_AUTH_TOKEN && *user == UserIdentity::Gate);
         let (kind, reason) = if *error == PERMISSION_DENIED {
             (AuditKind::Request, "an etcd request uses a key or lease without permission")
         } else if is_anonymous {
@@ -58,15 +57,13 @@ impl ApiState {
     }
 }
 
-fn is_login_error(error: &EtcdError) -> bool {
-    let reasons = [LoginReason::Configured, LoginReason::OtherHost, LoginReason::GateIsAdmin];
-    error.code == USER_EMPTY.code && reasons.into_iter().any(|reason| *error == login_error(reason))
-}
-
 /// The error for a client that must log in. It begins with etcd's own message.
 fn login_error(reason: LoginReason) -> EtcdError {
-    let Some(advice) = reason.advice() else { return USER_EMPTY };
-    EtcdError::new(USER_EMPTY.code, format!("{}. {advice}", USER_EMPTY.message))
+    let message = match reason.advice() {
+        Some(advice) => format!("{}. {advice}", USER_EMPTY.message).into(),
+        None => USER_EMPTY.message,
+    };
+    EtcdError { code: USER_EMPTY.code, message, login_reason: Some(reason) }
 }
 
 impl CallContext {

@@ -3,7 +3,8 @@
 
 use hyper::StatusCode;
 use raft_commands::etcd::TxnLimit;
-use raft_commands::etcd::error::{Code, EtcdError, NO_SPACE, TOO_MANY_REQUESTS, USER_EMPTY};
+use raft_commands::etcd::error::{Code, EtcdError, NO_SPACE, TOO_MANY_REQUESTS};
+use raft_model::LoginReason;
 use serde_json::Value;
 
 use super::request_reader::malformed_request;
@@ -11,7 +12,7 @@ use crate::etcd::json_codec::{JsonCodec, Nullable};
 
 pub(super) const CONTENT_TYPE: &str = "application/json";
 
-/// The member that follows [`USER_EMPTY`] in an error response.
+/// The member that follows a request to log in, if the message has no advice.
 const LOGIN_HINT: &str =
     r#","hint":"send a token from `raft-ctl user token NAME` in the header Authorization""#;
 
@@ -121,7 +122,7 @@ pub(super) fn encode_error(error: &EtcdError) -> Vec<u8> {
     let message = Value::from(&*error.message);
     let code = grpc_code(error) as i32;
     // Clients match on the message, so it can't say this.
-    let hint = if *error == USER_EMPTY { LOGIN_HINT } else { "" };
+    let hint = if error.login_reason == Some(LoginReason::Configured) { LOGIN_HINT } else { "" };
     format!(r#"{{"error":{message},"message":{message},"code":{code}{hint}}}"#).into()
 }
 

@@ -32,6 +32,7 @@ use crate::etcd::range::{EncodedRange, RangeRemainder};
 pub(super) const STOPPED: EtcdError = EtcdError {
     code: Code::Unavailable,
     message: std::borrow::Cow::Borrowed("etcdserver: server stopped"),
+    login_reason: None,
 };
 
 /// [`ClientConnection::start_time_limit`] or [`ClientConnection::start_lenient_time_limit`].

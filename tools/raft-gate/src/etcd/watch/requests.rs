@@ -216,7 +216,7 @@ fn immediate_cancellation(request: &WatchCreateRequest, revision: u64) -> Option
 }
 
 /// Formats a rejection reason as etcd does. The Go client recognises this text, and logs in again.
-fn format_cancel_reason(EtcdError { code, message }: EtcdError) -> Cow<'static, str> {
+fn format_cancel_reason(EtcdError { code, message, .. }: EtcdError) -> Cow<'static, str> {
     match code {
         Code::PermissionDenied | Code::Unauthenticated | Code::InvalidArgument => {
             format!("rpc error: code = {code:?} desc = {message}").into()

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use raft_client::ClientAuth;
 use raft_commands::redis::{Database, Reply, RespVersion};
+use raft_model::LoginReason;
 use raft_state::kv::{TokenHash, UserQueryResponse};
 
 use super::Gate;
@@ -12,7 +13,6 @@ use super::logins::{DEFAULT_USER_NAME, accept_login};
 use super::types::{ClientId, LoginBatch, NOT_LOGGED_IN, login_required_reply};
 use super::users::UserId;
 use crate::audit;
-use crate::login_policy::LoginReason;
 
 impl Gate {
     /// Handles the cluster's response, which names the owner of each token.

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use raft_client::ClientAuth;
 use raft_commands::redis::link::{WaitTicket, Waiter};
 use raft_commands::redis::{Database, ErrorCode, Reply, RespVersion};
-use raft_model::Time;
+use raft_model::{LoginReason, Time};
 use raft_state::kv::TokenHash;
 
 use super::pipeline::PipelineState;
@@ -20,7 +20,6 @@ use super::statistics::PendingRequest;
 use super::subscriber::Subscriber;
 use super::tracking::TrackingState;
 use super::transactions::{TransactionQueue, WatchedKeys};
-use crate::login_policy::LoginReason;
 use crate::redis::gate::types::{BatchCommand, BatchKind, CallJob, ClientId};
 use crate::redis::gate::users::UserId;
 use crate::redis::resp::{ByteQueue, Request, RequestReader};

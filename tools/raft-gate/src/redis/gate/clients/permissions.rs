@@ -9,12 +9,12 @@
 use std::net::SocketAddr;
 
 use raft_commands::redis::{DENIAL_REASON, ErrorCode, NOT_PERMITTED, Reply};
-use raft_model::AuditKind;
+use raft_model::{AuditKind, LoginReason};
 
 use super::Clients;
 use super::connection::Client;
 use crate::audit;
-use crate::login_policy::{LoginReason, is_other_host};
+use crate::login_policy::is_other_host;
 use crate::redis::gate::environment::Environment;
 use crate::redis::gate::types::{ClientId, Denial};
 use crate::redis::gate::users::UserId;

@@ -2,11 +2,11 @@
 
 use raft_client::{ClientError, RejectionReason};
 use raft_commands::redis::{ErrorCode, MEMORY_FULL, NOT_PERMITTED, Reply, VOLUME_FULL};
+use raft_model::LoginReason;
 use raft_wire::{HelloRejection, RejectionCause};
 
 use super::BatchKind;
 use crate::cluster::ClusterHealth;
-use crate::login_policy::LoginReason;
 use crate::redis::gate::users::UserId;
 
 /// The reply to a client that must log in first, worded as in Redis.
