@@ -5,10 +5,11 @@
 //! or modify it. A gate only sees the gates of its own user. Gates therefore need no privileges,
 //! and no other user can redirect their clients.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use raft_model::Time;
+use raft_ops::config::is_loopback_host;
 use raft_server::driver::{ClientId, ClientIdentity, Clients, StreamContext};
 use raft_state::machine::users::Permissions;
 use raft_wire::{GateAnnouncement, GateInfo, GateRoster};
@@ -160,8 +161,7 @@ fn public_host(gate_address: &str, leader_address: &str) -> Option<String> {
     }
     let (host, _) = leader_address.rsplit_once(':')?;
     let host = host.trim_matches(['[', ']']);
-    let is_loopback = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-    (!is_loopback).then(|| host.to_owned())
+    (!is_loopback_host(host)).then(|| host.to_owned())
 }
 
 /// Replaces the gate's wildcard (empty) hosts with `host`.

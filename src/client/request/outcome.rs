@@ -171,6 +171,23 @@ impl ClientError {
         matches!(rejected.reason, RejectionReason::Node { code: RejectionCode::Unsupported, .. })
     }
 
+    /// The code and text of a rejected handshake. A request fails like this only if no node has
+    /// accepted the client.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn handshake_rejection(&self) -> Option<(HelloRejection, &str)> {
+        let ClientError::Refused(rejected) = self else { return None };
+        let RejectionReason::Door { code, text } = &rejected.reason else { return None };
+        Some((*code, text))
+    }
+
+    /// Whether the handshake was rejected with one of these codes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_handshake_rejected_as(&self, codes: &[HelloRejection]) -> bool {
+        self.handshake_rejection().is_some_and(|(code, _)| codes.contains(&code))
+    }
+
     /// Whether the nodes run, but reject this client in a way that retries won't change.
     #[doc(hidden)]
     #[must_use]

@@ -326,6 +326,5 @@ impl WatchCall {
 
 /// Whether no node has accepted a connection, and the last to reject one belongs to another cluster.
 pub(crate) fn is_cluster_replaced(error: &ClientError) -> bool {
-    let ClientError::Refused(rejected) = error else { return false };
-    matches!(rejected.reason, RejectionReason::Door { code: HelloRejection::WRONG_CLUSTER, .. })
+    error.is_handshake_rejected_as(&[HelloRejection::WRONG_CLUSTER])
 }

@@ -1,7 +1,7 @@
 //! Support for `--dry-run`. The client sends an *intent*, which describes a request, and a node
 //! checks the user's permissions for it without executing it.
 
-use raft_client::{ClientError, RejectionReason};
+use raft_client::ClientError;
 use raft_model::LogTime;
 use raft_state::kv::{Command, Operation, SessionId};
 use raft_wire::{HelloRejection, IntendedAction};
@@ -43,15 +43,9 @@ fn check_intents(intents: Vec<IntendedAction>, context: &Context) -> Result<(), 
 
 /// Whether the user lacks a permission, or wasn't authenticated in the handshake.
 fn is_access_denied(error: &ClientError) -> bool {
-    let ClientError::Refused(rejection) = error else { return false };
     error.is_permission_denied()
-        || matches!(
-            rejection.reason,
-            RejectionReason::Door {
-                code: HelloRejection::AUTHENTICATION | HelloRejection::STRANGER,
-                ..
-            }
-        )
+        || error
+            .is_handshake_rejected_as(&[HelloRejection::AUTHENTICATION, HelloRejection::STRANGER])
 }
 
 /// Wraps `command` in an intent, which the node checks without applying it.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raft_client::{AttemptResult, ClientError, RejectionReason};
+use raft_client::{AttemptResult, ClientError};
 use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::commands::cluster_status::{ClusterStatus, QueriedNode};
 use raft_ctl_core::context::Context;
@@ -134,11 +134,6 @@ fn is_not_formed(error: &ClientError) -> bool {
     matches!(result, Some(AttemptResult::Refused { code, .. }) if *code == not_formed)
 }
 
-fn is_handshake_rejection(error: &ClientError) -> bool {
-    let ClientError::Refused(rejected) = error else { return false };
-    matches!(rejected.reason, RejectionReason::Door { .. })
-}
-
 fn print_cluster(
     cluster: &ClusterStatus,
     id: ClusterId,
@@ -169,7 +164,7 @@ fn absent_error(
     context: &Context,
 ) -> CliError {
     let mut errors = cluster.nodes.iter().filter_map(|node| node.response.as_ref().err());
-    if let Some(rejection) = errors.find(|error| is_handshake_rejection(error)) {
+    if let Some(rejection) = errors.find(|error| error.handshake_rejection().is_some()) {
         return diagnose::to_cli_error(rejection, context);
     }
     cluster.require_reachable().err().unwrap_or_else(|| {

@@ -4,7 +4,7 @@
 //! detector logs `cluster_emptied` if the Raft log has become shorter, and `cluster_replaced` if
 //! only a different cluster responds.
 
-use raft_client::{ClientError, RejectionReason};
+use raft_client::ClientError;
 use raft_model::Index;
 use raft_wire::HelloRejection;
 
@@ -39,12 +39,9 @@ impl DataLossDetector {
         *self = DataLossDetector { last_read_index, is_replaced: false };
     }
 
-    /// Records a failed probe. `RejectionReason::Door` means that a node rejected the handshake.
+    /// Records a failed probe.
     pub(super) fn on_probe_error(&mut self, error: &ClientError) {
-        // A request fails with this reason only if no node at all has accepted the gate's handshake.
-        if let ClientError::Refused(rejection) = error
-            && let RejectionReason::Door { code: HelloRejection::WRONG_CLUSTER, text } =
-                &rejection.reason
+        if let Some((HelloRejection::WRONG_CLUSTER, text)) = error.handshake_rejection()
             && !self.is_replaced
         {
             gate_event!(ClusterReplaced; reason = text, detail = CLUSTER_REPLACED_DETAIL);

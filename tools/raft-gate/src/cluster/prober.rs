@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raft_client::{Client, ClientAuth, ClientError, Options, RejectionReason};
+use raft_client::{Client, ClientAuth, ClientError, Options};
 use raft_model::Configuration;
 use raft_model::feature_level::{MIN_FEATURE_LEVEL, UPGRADE_ADVICE};
 use raft_wire::{Consistency, HelloRejection, StatusReply};
@@ -177,9 +177,7 @@ impl Prober {
     }
 
     fn log_other_name(&mut self, error: &ClientError) {
-        if let ClientError::Refused(rejection) = error
-            && let RejectionReason::Door { code: HelloRejection::WRONG_NAME, text } =
-                &rejection.reason
+        if let Some((HelloRejection::WRONG_NAME, text)) = error.handshake_rejection()
             && !mem::replace(&mut self.has_logged_other_name, true)
         {
             let expected = self.client.options().cluster.as_deref().unwrap_or_default();

@@ -4,7 +4,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raft_client::{AttemptResult, Client, ClientError, Endpoint, RejectionReason, query_each_node};
+use raft_client::{AttemptResult, Client, ClientError, Endpoint, query_each_node};
 use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::commands::cluster_status::LEADER_POLL_INTERVAL;
 use raft_ctl_core::context::Context;
@@ -63,7 +63,7 @@ pub(super) fn identify_node(
         }
         // A node learns this host's other address only once it has dialed the members.
         let may_still_start = failures.iter().all(|(_, error)| {
-            is_unreachable(error) || is_rejected_as(error, HelloRejection::STRANGER)
+            is_unreachable(error) || error.is_handshake_rejected_as(&[HelloRejection::STRANGER])
         });
         if !may_still_start || Instant::now() + LEADER_POLL_INTERVAL >= deadline {
             return Err(no_response_error(addresses, &failures, leader));
@@ -96,12 +96,7 @@ fn is_unreachable(error: &ClientError) -> bool {
 
 /// Whether the node rejected our token or certificate, or we rejected the node's certificate.
 fn is_unauthenticated(error: &ClientError) -> bool {
-    is_rejected_as(error, HelloRejection::AUTHENTICATION)
-}
-
-fn is_rejected_as(error: &ClientError, expected: HelloRejection) -> bool {
-    let ClientError::Refused(rejection) = error else { return false };
-    matches!(rejection.reason, RejectionReason::Door { code, .. } if code == expected)
+    error.is_handshake_rejected_as(&[HelloRejection::AUTHENTICATION])
 }
 
 /// Builds the error for when no address returned a status.
@@ -122,7 +117,7 @@ fn no_response_error(
             "compare [Tls] and its files on both hosts. A token is enough only for a node of this \
              version that waits with --join; otherwise use an admin's certificate (--cert); \
              nothing was changed"
-        } else if is_rejected_as(client_error, HelloRejection::STRANGER) {
+        } else if client_error.is_handshake_rejected_as(&[HelloRejection::STRANGER]) {
             "run this on a member's host, and list the members in the new node's raft.ini. With \
              TLS, use an admin's certificate (--cert) instead; nothing was changed"
         } else {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use raft_archive::archiver::{self, LogHead};
 use raft_archive::{ArchiveError, ClusterHash, DualTimestamp};
-use raft_client::{Client, ClientError, Endpoint, RejectionReason};
+use raft_client::{Client, ClientError, Endpoint};
 use raft_model::feature_level::{MIN_FEATURE_LEVEL, UPGRADE_ADVICE};
 use raft_model::{Index, LogId, Member, Term};
 use raft_state::kv::CheckpointReport;
@@ -166,7 +166,6 @@ fn replaced_cluster_error<'a>(
 /// Returns the node's rejection if it belongs to another cluster than the archiver.
 pub(super) fn wrong_cluster_error(node: &QueriedNode) -> Option<&ClientError> {
     let error = node.response.as_ref().err()?;
-    let ClientError::Refused(rejection) = error else { return None };
-    let RejectionReason::Door { code, .. } = rejection.reason else { return None };
-    matches!(code, HelloRejection::WRONG_CLUSTER | HelloRejection::WRONG_NAME).then_some(error)
+    let codes = [HelloRejection::WRONG_CLUSTER, HelloRejection::WRONG_NAME];
+    error.is_handshake_rejected_as(&codes).then_some(error)
 }
