@@ -33,7 +33,7 @@ const LIST_HINT: &str =
     "`raft-ctl user ls` and `raft-ctl role ls` show the current users and roles";
 
 const PERMISSIONS_OFF_MESSAGE: &str =
-    "permissions are off: whoever reaches the nodes may do everything";
+    "permissions are off: any client that the nodes admit may do everything";
 
 /// How long `user token` waits for all nodes to apply a new token.
 const TOKEN_PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
