@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use raft_test_support::deadline;
+use tempfile::TempDir;
 
 use crate::support::raft_ctl;
 
@@ -125,6 +126,78 @@ fn gate_tls_script_copies_all_but_node_and_ca_keys() {
     assert_eq!(included.map(is_copied), [true; 4]);
     assert!(is_copied("live/any name"));
     assert_eq!(inode(), original_inode);
+}
+
+/// Runs `raft-setup` for the directory `root/node-1`, on a host whose files are below `root` and
+/// whose node isn't enabled. Returns its output, which includes the arguments of each `chown`.
+fn run_setup(root: &Path) -> String {
+    const MOCKS: &str = r#"
+        id() { echo 0; }
+        raft() { :; }
+        systemctl() { [[ $1 != is-* ]]; }
+        chown() { echo chown "$@"; }
+        install() { if [ "$1" = -d ]; then mkdir -p "${@:8}"; else command install "${@:5}"; fi; }
+    "#;
+    deadline::start();
+    let script = fs::read_to_string(packaging_path("raft-node/raft-setup")).unwrap();
+    assert!(script.contains("\netc=/etc/raft\n"), "the script would change this host's files");
+    let script = script.replace("etc=/etc/raft", "etc=$PWD/etc").replace("/var/lib/raft", "data");
+    let mut bash = Command::new("bash");
+    bash.args(["-c", &format!("{MOCKS}{script}"), "raft-setup", "node-1"]).current_dir(root);
+    let output = bash.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn write_file(path: &Path, text: &str) {
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(path, text).unwrap();
+}
+
+/// Creates a root for [`run_setup`].
+fn create_host() -> TempDir {
+    let root = tempfile::tempdir().unwrap();
+    for name in ["ca.pem", "node-1.pem", "node-1.key", "client.pem", "client.key"] {
+        write_file(&root.path().join("node-1/tls").join(name), name);
+    }
+    write_file(&root.path().join("node-1/raft.ini"), "[Cluster]\n");
+    root
+}
+
+#[test]
+fn setup_mentions_bootstrap_only_if_a_former_member_has_no_data() {
+    let host = create_host();
+    let root = host.path();
+    let has_hint = || run_setup(root).contains("raft-ctl bootstrap");
+    assert!(!has_hint());
+    write_file(&root.join("etc/raft.ini.state/member-1"), "");
+    assert!(has_hint());
+    write_file(&root.join("data/1/identity"), "");
+    assert!(!has_hint());
+    fs::remove_dir_all(root.join("data")).unwrap();
+    write_file(&root.join("node-1/raft.ini"), "[Cluster]\nDataDirectory = /srv/raft\n");
+    assert!(!has_hint(), "the data may be in that directory");
+}
+
+#[test]
+fn setup_keeps_a_link_to_the_same_file_and_writes_through_no_link() {
+    let host = create_host();
+    let root = host.path();
+    let (source, other) = (root.join("node-1/tls/client.key"), root.join("other"));
+    let [kept, replaced] = ["client.key", "node-1.key"].map(|name| root.join("etc/tls").join(name));
+    fs::create_dir_all(root.join("etc/tls")).unwrap();
+    fs::set_permissions(&source, Permissions::from_mode(0o600)).unwrap();
+    fs::write(&other, "other").unwrap();
+    symlink(&source, &kept).unwrap();
+    symlink(&other, &replaced).unwrap();
+
+    let output = run_setup(root);
+    let mode = |path: &Path| path.metadata().unwrap().mode() & 0o777;
+    assert!(kept.is_symlink() && !output.contains("chown"), "{output}");
+    assert_eq!((mode(&source), mode(&replaced)), (0o600, 0o640));
+    let contents = [&replaced, &other].map(|path| fs::read_to_string(path).unwrap());
+    assert_eq!(contents, ["node-1.key", "other"]);
+    assert!(!output.contains("no longer needed"), "the link needs its target: {output}");
 }
 
 /// Runs a package's `prerm` script, and returns the arguments of its `systemctl` calls.
