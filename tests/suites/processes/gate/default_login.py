@@ -124,8 +124,9 @@ def stranger(programs: str) -> None:
     create_hosts()
     install(programs)
     Path("raft.ini").write_text(CONFIG)
-    start("gate", "bin/raft-gate")
-    wait_for_log("gate", " serving ")
+    gate = start("gate", "bin/raft-gate")
+    wait_for_log("gate", " open_to_others ", 2)
+    wait_for_log("gate", "tokens to this address without encryption", 2)
     expect_rejected(ELSEWHERE, ADVICE)
     start("node", "bin/raft -n 1")
     wait_for_log("gate", "cluster_serves")
@@ -157,6 +158,10 @@ def stranger(programs: str) -> None:
     token = ctl("user token app")
     expect(ELSEWHERE, f"{REDIS} -a {token} set k v", "OK")
     expect(ELSEWHERE, f"{ETCD} --user app:{token} put k v", "OK")
+
+    Path("raft.ini").write_text(f"{CONFIG}RequireLogin = False\n")
+    gate.send_signal(signal.SIGUSR2)
+    wait_for_log("gate", "RequireLogin is False: anyone who can reach this address", 2)
 
 
 def upgrade(programs: str, old_programs: str) -> None:

@@ -136,6 +136,7 @@ fn health_names_a_gate_whose_anonymous_clients_are_admins() {
     let health = cluster.try_ctl("health --json");
     let name = format!("at the gate {}:{} on host 127.", open.host, open.redis_port);
     assert_contains(&health.expect_code(1), &["anonymous_admin", &name, "(user admin): remove"]);
+    assert!(!open.output().contains("open_to_others"), "it listens only on loopback");
     drop(open);
     wait_until("the reason to go with the gate", || !is_reported());
 }

@@ -13,7 +13,8 @@ use raft_test_cluster::harness::{
     Cluster, ClusterSpec, TestVolume, WAIT_TIMEOUT, node_label, repo_path, wait_for, wait_until,
 };
 
-use crate::membership::auto_join::{AUTO_JOIN, kill_and_wipe};
+use crate::membership::auto_join::{AUTO_JOIN, bootstrap_cluster, kill_and_wipe};
+use crate::membership::members::{change_members, node_address, wait_for_identity};
 
 /// A cluster whose nodes serve HTTP.
 struct MonitoredCluster {
@@ -36,9 +37,14 @@ impl MonitoredCluster {
     }
 
     fn start_node(&mut self, id: u16) {
+        self.start_node_with(id, &[]);
+    }
+
+    fn start_node_with(&mut self, id: u16, args: &[&str]) {
         let (host, _) = self.cluster.address(id);
         let (label, port) = (node_label(id), self.http_ports[usize::from(id) - 1]);
-        self.cluster.start_node_with(id, &["--set", &format!("Node.{label}.Http={host}:{port}")]);
+        let http = format!("Node.{label}.Http={host}:{port}");
+        self.cluster.start_node_with(id, &[&["--set", &http], args].concat());
     }
 
     /// Returns the status code and the body, or `None` if the node isn't listening yet.
@@ -109,6 +115,38 @@ fn node_waiting_for_bootstrap_is_live_but_not_ready() {
     assert!(reason.starts_with("not ready: the cluster waits for node 2 ("), "{reason}");
     monitored.get_ok(1, "/livez");
     assert_eq!(sample_value(&monitored.get_ok(1, "/metrics"), "raft_up{node=\"1\"}"), 1.0);
+}
+
+/// With the cluster's id, a stranger could pose as a peer.
+#[test]
+fn no_page_shows_a_cluster_id() {
+    let cluster = bootstrap_cluster(&ClusterSpec { node_count: 1, spare_count: 1, ..AUTO_JOIN });
+    let ids = [cluster.wait_for_status(1).cluster.unwrap().to_string(), "7".repeat(32)];
+    let http_ports = vec![cluster.allocate_port(), cluster.allocate_port()];
+    let mut monitored = MonitoredCluster { http_ports, cluster };
+    monitored.cluster.node(1).shut_down();
+    monitored.start_node(1);
+    monitored.wait_until_ready(1);
+    let own_id = format!("Cluster.ClusterId={}", ids[1]);
+    let assert_no_id = |monitored: &MonitoredCluster, reason: &str| {
+        wait_until(reason, || {
+            monitored.get(2, "/readyz").is_some_and(|(_, page)| page.contains(reason))
+        });
+        for target in ["/livez", "/readyz", "/health", "/metrics", "/metrics?names=etcd", "/"] {
+            for node in [1, 2] {
+                let (_, page) = monitored.get(node, target).expect("the node should be listening");
+                assert!(!ids.iter().any(|id| page.contains(id)), "{target}: {page}");
+            }
+        }
+    };
+    // The leader rejects a node that expects another id, and an added node rejects the leader.
+    monitored.start_node_with(2, &["--set", &own_id]);
+    assert_no_id(&monitored, "its ClusterId isn't that of this cluster");
+    monitored.cluster.node(2).kill();
+    monitored.start_node_with(2, &["--set", &own_id, "--join"]);
+    wait_for_identity(&monitored.cluster, 2);
+    change_members(&monitored.cluster, &["add", &node_address(&monitored.cluster, 2), "--no-wait"]);
+    assert_no_id(&monitored, "the offered cluster");
 }
 
 #[test]
