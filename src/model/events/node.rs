@@ -235,8 +235,8 @@ events! {
         /// [bookmark](custom-state-machines.md#on-disk-state-machines).
         MachineInconsistent "machine_inconsistent" Warn [detail: safe];
         /// The encoding of a `SerdeMachine`
-        /// [changes a value](custom-state-machines.md#changed-values), so nodes may respond
-        /// differently after a restart.
+        /// [changes a value](custom-state-machines.md#changed-values) in its state or in a
+        /// message.
         MachineLossyValue "machine_lossy_value" Warn [detail];
         /// The file system [is full](../how-to/troubleshooting.md#a-full-disk).
         DiskFull "disk_full" Error STORAGE [detail: safe];

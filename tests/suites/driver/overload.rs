@@ -306,7 +306,8 @@ fn different_write_with_a_used_number_is_rejected() {
     // The first write is in the log, or waits for the window. In the last case, it is applied
     // while the others still wait.
     for (bytes_before, bytes_between) in [(1, 1), (300_000, 1), (300_000, 1 << 20)] {
-        let (mut cluster, leader) = start_cluster();
+        let (mut cluster, leader) =
+            Cluster::start_and_settle(ClusterSpec { max_cache_bytes: 8 << 20, ..large_writes() });
         stall_followers(&mut cluster, leader);
         cluster.send(leader, 0, put("before", bytes_before));
         let first = cluster.send(leader, 0, numbered_put(5, 1, 1));

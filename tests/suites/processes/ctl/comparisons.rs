@@ -92,7 +92,9 @@ fn only_the_same_write_may_reuse_a_sequence_number() {
     let ctl = |args: &[&str]| run(cluster.ctl_command("--client-id job --seq 1").args(args));
     let response = ctl(&["put", "k", "1"]).expect_code(0);
     for args in [&["put", "k", "2"][..], &["put", "other", "1"], &["del", "k"], &["txn", "del k"]] {
-        assert_contains(&ctl(args).expect_code(2), &["for a different write"]);
+        let output = ctl(args);
+        assert_contains(&output.stderr, &["for a different write"]);
+        output.expect_code(2);
     }
     assert_eq!(ctl(&["put", "k", "1"]).expect_code(0), response);
     assert_eq!(cluster.ctl("scan"), "\"k\" = \"1\"\n");
