@@ -449,8 +449,11 @@ fn redis_writes_are_displayed_as_redis_commands() {
     );
 
     let pairs: Vec<String> = (0..9000).map(|number| format!("k{number:04} v")).collect();
-    redis_query::<()>(&mut client, &format!("MSET {}", pairs.join(" ")))
-        .expect("the command should succeed");
+    // On a busy host, one command with all keys would outlast the gate's timeout.
+    for chunk in pairs.chunks(500) {
+        redis_query::<()>(&mut client, &format!("MSET {}", chunk.join(" ")))
+            .expect("the command should succeed");
+    }
     redis_query::<()>(&mut client, "FLUSHALL").expect("the command should succeed");
     let [flush] = &list_entries(&cluster, "dump --type flush")[..] else {
         panic!("expected one line")

@@ -82,13 +82,20 @@ fn gate_serves_nothing_until_old_cluster_is_upgraded() {
     let proxy_addr = start_proxy(&cluster, Arc::clone(&is_old)).to_string();
     let mut gate = Gate::start_with(&cluster, &["--endpoints", &proxy_addr, "--timeout", "1s"]);
     gate.process.wait_for_outputs(&["cluster_outdated", "needed=13", UPGRADE_ADVICE]);
+    // Every request must fail. It has the advice only if a handshake has ended within its timeout.
     for command in ["GET a", "SET a b", "RPUSH a b"] {
-        let error = redis_query::<Value>(&mut gate.connect(), command).unwrap_err();
-        assert_contains(&error.to_string(), &[UPGRADE_ADVICE]);
+        wait_until("the advice", || {
+            let error = redis_query::<Value>(&mut gate.connect(), command).unwrap_err();
+            error.to_string().contains(UPGRADE_ADVICE)
+        });
     }
     let mut etcd = EtcdClient::connect(&gate);
     for path in ["kv/range", "kv/put"] {
-        assert_contains(&etcd.call(path, r#"{"key":"YQ=="}"#), &[UPGRADE_ADVICE, "\"code\":14"]);
+        wait_until("the advice", || {
+            let response = etcd.call(path, r#"{"key":"YQ=="}"#);
+            assert_contains(&response, &["\"code\":14"]);
+            response.contains(UPGRADE_ADVICE)
+        });
     }
     etcd.send_request("GET /health", "", "");
     assert!(!etcd.read_response().contains("true"));

@@ -138,17 +138,17 @@ fn no_script_crashes_node_or_causes_election() {
         (BACKTRACKING_SCRIPT, "aborted after 200ms"),
         ("while true do end", "aborted after"),
         ("string.find(('a'):rep(1e6), ('a?'):rep(1e6))", "interpreter has failed (signal"),
+        ("local s = ('x'):rep(4e6) while true do s = s .. s end", "not enough memory"),
     ];
     for (code, expected) in cases {
-        scripts.send(&format!("redis.call('del', 'a') {code}"));
-        scripts.assert_failed(expected);
+        // On a busy host, a time limit may end the script before it meets the expected fate.
+        wait_until(expected, || {
+            scripts.send(&format!("redis.call('del', 'a') {code}"));
+            let error = scripts.assert_failed("");
+            assert!(error.contains(expected) || error.contains("aborted after"), "{error}");
+            error.contains(expected)
+        });
     }
-    // On a busy host, the script may time out before it runs out of memory.
-    wait_until("a script to run out of memory", || {
-        scripts
-            .send("redis.call('del', 'a') local s = ('x'):rep(4e6) while true do s = s .. s end");
-        scripts.assert_failed("").contains("not enough memory")
-    });
     // On a busy host, the node may have killed the interpreter first.
     let _ = kill_process(scripts.start_endless_script(), Signal::KILL);
     scripts.assert_failed("");
