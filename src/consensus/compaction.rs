@@ -3,6 +3,7 @@
 use raft_model::{Index, LogId, SnapshotId, Time};
 
 use super::core::{Raft, Role};
+use super::event::Event;
 use super::interface::Output;
 use super::progress::ProgressState;
 
@@ -119,6 +120,14 @@ impl Raft {
             "snapshot {snapshot} conflicts with the log"
         );
         self.snapshots.add(snapshot);
+    }
+
+    pub(super) fn on_snapshot_lost(&mut self, snapshot: SnapshotId) {
+        if self.snapshots.mark_corrupt(&snapshot) {
+            // The caller may have skipped a compaction that relied on it.
+            self.retry_compaction();
+            self.emit_event(Event::SnapshotLost(snapshot));
+        }
     }
 
     /// Notifies the caller which snapshots to retain and how far to compact the log.

@@ -248,6 +248,7 @@ impl Raft {
             Input::SnapshotSaved(snapshot) => self.on_snapshot_saved(snapshot),
             Input::ChunkRead { peer, ticket, bytes } => self.on_chunk_read(peer, ticket, bytes),
             Input::ChunkReadFailed { peer, ticket } => self.on_chunk_read_failed(peer, ticket),
+            Input::SnapshotLost(snapshot) => self.on_snapshot_lost(snapshot),
             Input::ChunkStored { snapshot, stored_bytes } => {
                 self.on_chunk_stored(snapshot, stored_bytes)
             }

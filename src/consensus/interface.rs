@@ -199,6 +199,8 @@ pub enum Input {
     },
     /// The file requested by [`Output::ReadChunk`] is missing or corrupt.
     ChunkReadFailed { peer: Member, ticket: u64 },
+    /// The file of a snapshot is missing or corrupt. Ignored unless the snapshot is retained.
+    SnapshotLost(SnapshotId),
     /// Completes one [`Output::StoreChunk`]. If the chunk was corrupt or there was no space for it,
     /// `stored_bytes` excludes it and the core requests it again.
     ChunkStored {

@@ -207,10 +207,8 @@ impl Raft {
     /// Handles a missing or corrupt snapshot file. Peers that were receiving it get another
     /// snapshot.
     pub(super) fn on_chunk_read_failed(&mut self, peer: Member, ticket: u64) {
-        if let Some(transfer) = self.finish_chunk_read(peer, ticket)
-            && self.snapshots.mark_corrupt(&transfer.snapshot)
-        {
-            self.emit_event(Event::SnapshotLost(transfer.snapshot));
+        if let Some(transfer) = self.finish_chunk_read(peer, ticket) {
+            self.on_snapshot_lost(transfer.snapshot);
         }
     }
 

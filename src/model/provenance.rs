@@ -35,6 +35,8 @@ pub struct Provenance {
     /// The index of the fork, while the node is in doubt after a quarantine. A log that ends
     /// earlier may not have the current voters.
     pub fork_index: Index,
+    /// A committed entry that the log has lost, until it is known whether the cluster still has it.
+    pub lost_commit: LogId,
 }
 
 /// Why a node can't trust its own disk. The variants are named after the events that report them.
@@ -145,6 +147,23 @@ impl Provenance {
         }
     }
 
+    /// Records that the log has lost the committed entry `lost`, which no leader may lack.
+    pub fn record_lost_commit(&mut self, lost: LogId) {
+        self.lost_commit = self.lost_commit.max(lost);
+        self.election_floor = self.election_floor.max(lost);
+    }
+
+    /// Forgets the lost commit once the log that ends with `last` is committed as far. Returns it if
+    /// the cluster has gone on without it.
+    pub fn settle_lost_commit(&mut self, last: LogId) -> Option<LogId> {
+        if self.lost_commit == LogId::ORIGIN || self.committed < self.lost_commit {
+            return None;
+        }
+        let (lost, lineage) = (std::mem::take(&mut self.lost_commit), self.lineage(last));
+        let is_back = lineage.find_span(lost.term).is_some_and(|span| span.last >= lost.index);
+        (!is_back && !lineage.begins_after(lost)).then_some(lost)
+    }
+
     /// Appends the encoding that docs/specs/file-formats.md describes.
     pub fn encode(&self, out: &mut impl PutBytes) {
         out.put_u64_le(u64::from(self.doubt == Some(DoubtReason::Suspended)));
@@ -162,6 +181,8 @@ impl Provenance {
             out.put_u64_le(start.prev_term.unwrap_or(*term).0);
             out.put_u64_le(start.leader.map_or(0, |leader| leader.0));
         }
+        out.put_u64_le(self.lost_commit.term.0);
+        out.put_u64_le(self.lost_commit.index.0);
     }
 
     /// Decodes the output of [`Provenance::encode`], or the zeros written by an earlier release.
@@ -186,8 +207,18 @@ impl Provenance {
             let leader = Some(StartNumber(reader.u64("leader")?)).filter(|leader| leader.0 != 0);
             terms.insert(term, TermStart { first, prev_term, leader });
         }
+        let lost_commit =
+            LogId::new(Term(reader.u64("lost commit")?), Index(reader.u64("lost commit")?));
         let doubt = is_in_doubt.then_some(doubt);
-        Ok(Provenance { terms, committed, commit_term, election_floor, doubt, fork_index })
+        Ok(Provenance {
+            terms,
+            committed,
+            commit_term,
+            election_floor,
+            doubt,
+            fork_index,
+            lost_commit,
+        })
     }
 }
 

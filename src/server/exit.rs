@@ -38,6 +38,9 @@ pub enum ExitReason {
     /// The data directory is corrupt.
     #[error("{0}")]
     Corrupt(String),
+    /// The only voter's log has lost committed entries, which no repair can bring back.
+    #[error("{0}")]
+    LostWrites(String),
     /// The node's state has diverged from the majority's.
     #[error("{0}")]
     StateDiverged(String),
@@ -92,7 +95,7 @@ impl ExitReason {
         match self {
             ExitReason::Clean => exit::CLEAN,
             ExitReason::Rejected(_) => 6,
-            ExitReason::Corrupt(_) => 65,
+            ExitReason::Corrupt(_) | ExitReason::LostWrites(_) => 65,
             ExitReason::StateDiverged(_) => 70,
             ExitReason::MemoryCorrupt(_) => 71,
             ExitReason::Disk(_) => 74,

@@ -117,6 +117,16 @@ pub enum StorageError {
         path.display()
     )]
     QuarantineFull { path: PathBuf, directories: usize },
+    /// The log of a cluster's only voter has lost entries, so no node can bring them back.
+    #[error(
+        "{}: the log ends at entry {last}, but it had the committed entry {committed}, so \
+         acknowledged writes are lost, and no other voter has them; nothing was changed: check the \
+         disk, and restore a backup. To go on without those writes instead, run `raft-ctl recover \
+         plan {}`, and then the `recover apply` that it shows",
+        path.display(),
+        shell_quote_path(path)
+    )]
+    LostWrites { path: PathBuf, last: LogId, committed: LogId },
     /// The in-memory state turned out to be corrupt while a snapshot of it was being taken.
     #[error(
         "the state in memory after entry {last} isn't the one that its entries produce: it was \
@@ -184,7 +194,7 @@ impl StorageError {
             StorageError::Disk { .. } | StorageError::Poisoned => ErrorClass::Disk,
             StorageError::NoSpace { .. } => ErrorClass::NoSpace,
             StorageError::InUse { .. } => ErrorClass::InUse,
-            StorageError::Corrupt(_) => ErrorClass::Corrupt,
+            StorageError::Corrupt(_) | StorageError::LostWrites { .. } => ErrorClass::Corrupt,
             StorageError::UnsupportedFormat { .. }
             | StorageError::IncompatibleSnapshot { .. }
             | StorageError::ForeignFile { .. }
@@ -200,6 +210,21 @@ impl StorageError {
     pub(super) fn disk(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_owned();
         move |source| StorageError::Disk { action, path, source }
+    }
+
+    /// Why a file system operation failed, if this is such an error.
+    pub(crate) fn io_cause(&self) -> Option<IoCause> {
+        let StorageError::Disk { source, .. } = self else { return None };
+        Some(IoCause::of(source))
+    }
+
+    pub(crate) fn is_not_found(&self) -> bool {
+        self.io_cause() == Some(IoCause::NotFound)
+    }
+
+    /// Whether a read has failed because of the file, and not because the process lacks something.
+    pub(crate) fn blames_file(&self) -> bool {
+        !matches!(self.io_cause(), Some(IoCause::OpenFileLimit | IoCause::OutOfMemory))
     }
 
     /// The cause of a [`StorageError::NoSpace`], if the file system lacks inodes rather than blocks.

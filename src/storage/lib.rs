@@ -109,10 +109,10 @@ mod threads;
 mod tests;
 
 pub use directory::StorageDirectory;
-pub use directory::deletion_monitor::DeletionMonitor;
 pub use directory::empty::{EmptyDirectory, OpenOutcome, RestoreState};
 pub use directory::layout::EVENT_FILES;
 pub use directory::layout::MACHINE_DIRECTORY;
+pub use directory::monitor::DirectoryMonitor;
 pub use directory::options::{OpenOptions, SyncMode};
 pub use directory::space::DiskSpace;
 pub use disk::file_system::FileSystemType;
@@ -122,7 +122,7 @@ pub use disk::memory::MemoryDisk;
 pub use disk::preallocation::{preallocate, unshare_preallocated_files};
 pub use disk::real::RealDisk;
 pub use disk::sync::sync_all;
-pub use disk::{AccessMode, Disk, DiskFile, MappedRegion};
+pub use disk::{AccessMode, Disk, DiskFile, FileStatus, Inode, MappedRegion};
 pub use epoch::summary::DirectorySummary;
 pub use epoch::{EpochPlan, EpochStart};
 pub use error::{Corruption, ErrorClass, REJOIN_ADVICE, StorageError};
@@ -147,6 +147,7 @@ pub use snapshot::{
 };
 pub use startup::recovered::RecoveredStorage;
 pub use startup::report::{RecoveryReport, TornTail};
+pub use threads::file_check::{FileCheck, LogDamage, LogRemedy};
 pub use threads::file_worker::FileWorker;
 pub use threads::log_writer::LogWriter;
 pub use threads::work::{

@@ -14,7 +14,7 @@ text_enum! {
         /// No leader can be elected, because members that were absent at bootstrap can't vote until
         /// a leader has recorded them.
         VotesMissing = "votes_missing",
-        /// The node lacks an entry that another member has reported, and votes only for a candidate
+        /// The node lacks an entry that it has lost, or that another member has reported, and votes only for a candidate
         /// with that entry.
         EntriesMissing = "entries_missing",
 
@@ -79,9 +79,12 @@ text_enum! {
         /// The node's `SerdeMachine` can't decode its own snapshot. No data is lost, but the log
         /// grows until the leader rejects writes.
         SnapshotUnrestorable = "snapshot_unrestorable",
-        /// The node has found
-        /// [corrupt data](../how-to/troubleshooting.md#corruption-on-a-running-node) while running.
+        /// The running node has found a file
+        /// [missing or corrupt](../how-to/troubleshooting.md#corruption-on-a-running-node), and hasn't
+        /// replaced it yet.
         BadRead = "bad_read",
+        /// All voters have lost committed entries at the end of their logs.
+        WritesLost = "writes_lost",
 
         // Capacity
         /// The node has been [overloaded](limits.md#overload) for 2 s, by writes or by large replies.
@@ -90,6 +93,9 @@ text_enum! {
         DiskLow = "disk_low",
         /// The data has outgrown the volume. As leader, the node rejects writes that add data.
         VolumeFull = "volume_full",
+        /// The node hasn't been able to measure its volume for 10 s, so it can't keep the data within
+        /// it.
+        VolumeUnmeasured = "volume_unmeasured",
         /// The file system has no space or no inodes left for the log.
         DiskFull = "disk_full",
         /// The node needs at least 90 % of [`MaxMemory`](limits.md#memory).

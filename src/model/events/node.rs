@@ -231,6 +231,11 @@ events! {
         /// [corrupt](../how-to/troubleshooting.md#corruption-on-a-running-node), and doesn't use
         /// its data.
         BadRead "bad_read" Error STORAGE [detail: safe];
+        /// The running node has replaced a missing or corrupt file.
+        FileRepaired "file_repaired" Warn [detail: safe];
+        /// All voters have [lost the end of their logs](../how-to/troubleshooting.md#lost-writes),
+        /// and the cluster has gone on without it.
+        WritesLost "writes_lost" Error [detail: safe];
         /// A custom on-disk state machine doesn't match its
         /// [bookmark](custom-state-machines.md#on-disk-state-machines).
         MachineInconsistent "machine_inconsistent" Warn [detail: safe];

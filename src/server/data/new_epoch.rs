@@ -103,7 +103,9 @@ fn write_snapshot(
         work = match (workers.files)(work).map_err(storage_error_to_exit)? {
             FileReport::SnapshotPending { .. } => FileWork::ContinueSnapshot { budget: STEP_BYTES },
             FileReport::SnapshotSaved { .. } => return Ok(()),
-            FileReport::NoSpaceForSnapshot(error) => return Err(storage_error_to_exit(error)),
+            FileReport::NoSpaceForSnapshot(error) | FileReport::SnapshotInterrupted(error) => {
+                return Err(storage_error_to_exit(error));
+            }
             other => unreachable!("unexpected report while writing a snapshot: {other:?}"),
         };
     }

@@ -155,7 +155,7 @@ impl Driver {
             Event::RoleChanged { role, .. } => {
                 self.members.update_role(self.consensus.now(), *role)
             }
-            Event::SnapshotLost(_) => self.snapshots.on_snapshot_lost(),
+            Event::SnapshotLost(snapshot) => self.snapshots.on_snapshot_lost(*snapshot),
             Event::ConfigurationChanged { .. } => {
                 // A dispute is a mismatch between the members' state hashes. Removing a member may
                 // end it.

@@ -181,7 +181,10 @@ impl Driver {
             DriverInput::JobDone(report) => self.on_job_done(report),
             DriverInput::SnapshotJobDone(report) => self.on_snapshot_job_done(report),
             DriverInput::Campaign => consensus.handle(Input::Campaign),
-            DriverInput::Stop { deadline } => self.start_shutdown(deadline),
+            DriverInput::Stop { deadline } => {
+                log.request_file_check(now);
+                self.start_shutdown(deadline);
+            }
         }
     }
 

@@ -209,6 +209,7 @@ impl Driver {
         self.expire_requests();
         self.tick_streams();
         self.check_resources();
+        self.repair_files();
         self.access.flush_throttled_rejections(&mut self.consensus);
         self.reconcile_members();
         self.continue_shutdown();
@@ -275,7 +276,10 @@ impl Driver {
     fn continue_shutdown(&mut self) {
         if self.consensus.is_stopping() {
             let PendingWork { proposal_count, read_count, .. } = self.pending_work();
-            let is_drained = proposal_count == 0 && read_count == 0 && self.execution.is_idle();
+            let is_drained = proposal_count == 0
+                && read_count == 0
+                && self.execution.is_idle()
+                && !self.is_repairing_files();
             self.consensus.advance_shutdown(is_drained, self.log.writes().is_stopped());
         }
     }

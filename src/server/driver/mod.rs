@@ -22,6 +22,7 @@ mod certificates;
 mod clients;
 mod consensus;
 mod execution;
+mod file_repair;
 mod flow;
 mod log;
 mod members;
@@ -129,7 +130,7 @@ impl Driver {
         let mut replica = Replica::new(&consensus, setup.machine, setup.stored_commit.index);
         // Notify the core if this node starts with too many unapplied entries to serve clients.
         replica.check_backlog(&mut consensus);
-        let mut log = Log::new(consensus.metadata(), setup.max_batch_bytes);
+        let mut log = Log::new(consensus.metadata(), setup.max_batch_bytes, now);
         if replica.is_machine_on_disk() {
             log.files().request_outlines();
         }

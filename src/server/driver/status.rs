@@ -182,7 +182,8 @@ impl Driver {
         problems.extend([
             replica.dispute_problem(),
             snapshots.health_problem(),
-            log.read_error_problem(),
+            log.file_problem(snapshots.describe_loss()),
+            capacity.measurement_problem(consensus.now()),
             sync_problem(consensus),
         ]);
         let node = Some(consensus.local_member().id);

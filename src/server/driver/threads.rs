@@ -34,7 +34,8 @@ impl Driver {
         match result {
             FileResult::Entries(batch) => replica.on_entries_read(batch),
             FileResult::EntriesMissing(first) => replica.on_entries_missing(consensus, first),
-            FileResult::Space(space) => capacity.record_disk_space(space),
+            FileResult::Space(space) => capacity.record_disk_space(consensus.now(), space),
+            FileResult::LostSnapshots(lost) => self.on_snapshots_lost(lost),
             FileResult::Snapshot(report) => {
                 if let Some(state) = snapshots.on_file_report(consensus, clients, log, report) {
                     self.activate_snapshot(state);

@@ -31,7 +31,10 @@ pub(crate) fn storage_error_to_exit(error: StorageError) -> ExitReason {
     match error.class() {
         ErrorClass::Disk | ErrorClass::NoSpace => ExitReason::Disk(message),
         ErrorClass::InUse => ExitReason::Unavailable(message),
-        ErrorClass::Corrupt => ExitReason::Corrupt(message),
+        ErrorClass::Corrupt => match error {
+            StorageError::LostWrites { .. } => ExitReason::LostWrites(message),
+            _ => ExitReason::Corrupt(message),
+        },
         ErrorClass::Identity => ExitReason::Rejected(message),
         ErrorClass::Memory => match error {
             StorageError::SourceFailed(_) => ExitReason::Panic(message),

@@ -67,6 +67,12 @@ pub(crate) fn describe_quarantine(quarantine: &Quarantine) -> String {
              the writes that you need, then move or delete that directory",
             shell_quote_path(path)
         ),
+        Quarantine::LostWrites(path) => format!(
+            "acknowledged writes are lost: this node's log has lost committed entries at its end, \
+             no other voter had them, and the cluster has gone on. Check the disks, and repeat the \
+             last writes before the crash, or restore a backup. Then remove {}",
+            path.display()
+        ),
         Quarantine::Unverified(path) => {
             format!(
                 "{UNVERIFIED_LOG}, so it has kept a copy as {}. {UNVERIFIED_LOG_ADVICE}",

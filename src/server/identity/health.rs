@@ -44,7 +44,11 @@ impl RollbackProtection {
         let floor = self.provenance.election_floor;
         (floor > raft.last_log_id() && raft.term_and_leader().1.is_none()).then(|| {
             let advice = self.missing_voters_advice(raft);
-            let cause = format!("another member has reported entry {floor}");
+            let cause = if floor == self.provenance.lost_commit {
+                format!("its log has lost the committed entry {floor}")
+            } else {
+                format!("another member has reported entry {floor}")
+            };
             (
                 HealthCode::EntriesMissing,
                 format!("{cause}, so only a node with that entry can be elected. {advice}"),

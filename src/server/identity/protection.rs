@@ -131,6 +131,9 @@ pub struct ProtectionUpdate {
     pub state_to_report: Option<PeerState>,
     /// Whether this update has ended the doubt.
     pub has_recovered: bool,
+    /// A committed entry that this log had lost, and without which the cluster has gone on. It must
+    /// be recorded before the provenance.
+    pub lost_writes: Option<LogId>,
 }
 
 impl RollbackProtection {
@@ -269,6 +272,7 @@ impl RollbackProtection {
     pub fn update(&mut self, now: Time, raft: &mut Raft) -> ProtectionUpdate {
         self.now = now;
         self.update_provenance(raft);
+        let lost_writes = self.settle_lost_commit(raft);
         self.forks.retain(|_, fork| now < fork.expires_at);
         let has_recovered = self.update_doubt(raft);
         let current = ReportedState {
@@ -284,7 +288,15 @@ impl RollbackProtection {
             provenance_to_persist: mem::take(&mut self.needs_persist)
                 .then(|| self.provenance.clone()),
             has_recovered,
+            lost_writes,
         }
+    }
+
+    fn settle_lost_commit(&mut self, raft: &Raft) -> Option<LogId> {
+        let pending = self.provenance.lost_commit;
+        let lost = self.provenance.settle_lost_commit(raft.last_log_id());
+        self.needs_persist |= self.provenance.lost_commit != pending;
+        lost
     }
 
     /// Returns whether evidence from `peer` counts. A node that is serving, or catching up after

@@ -6,7 +6,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread;
 use std::time::Duration;
 
-use raft_storage::{DeletionMonitor, Quarantine, RealDisk, unshare_preallocated_files};
+use raft_storage::{DirectoryMonitor, Quarantine, RealDisk, unshare_preallocated_files};
 
 use super::misplaced_data::holds_data;
 use crate::advice::format_with_advice;
@@ -33,20 +33,18 @@ enum DirectoryStatus {
 
 impl DirectoryWatcher {
     pub(super) fn start(directory: &Path) -> Result<DirectoryWatcher, ExitReason> {
-        let mut monitor = DeletionMonitor::new(directory)
+        let mut monitor = DirectoryMonitor::new(RealDisk, directory)
             .map_err(|error| ExitReason::Disk(format_with_advice(&error)))?;
         let (status_tx, status_rx) = channel();
         let (stop_tx, stop_rx) = channel();
         let directory = directory.to_owned();
         let mut check = move || {
-            let status = match monitor.find_missing() {
-                Some(path) => {
-                    Ok(DirectoryStatus::Missing { path, is_replaced: holds_data(&directory) })
-                }
-                None => {
-                    unshare_preallocated_files(&directory);
-                    Quarantine::list(&RealDisk, &directory).map(DirectoryStatus::Present)
-                }
+            let status = if monitor.check() {
+                unshare_preallocated_files(&directory);
+                Quarantine::list(&RealDisk, &directory).map(DirectoryStatus::Present)
+            } else {
+                let (path, is_replaced) = (directory.clone(), holds_data(&directory));
+                Ok(DirectoryStatus::Missing { path, is_replaced })
             };
             // Both errors can be ignored: the next write reports a failed disk, and sending fails
             // only if the node has stopped.
@@ -63,8 +61,8 @@ impl DirectoryWatcher {
         Ok(DirectoryWatcher { status_rx, _stop_tx: stop_tx })
     }
 
-    /// Returns the quarantined directories if a new listing is available. Fails once a file is
-    /// missing. systemd doesn't restart a node that exits as rejected, because nodes with empty
+    /// Returns the quarantined directories if a new listing is available. Fails once the
+    /// directory is gone. systemd doesn't restart a node that exits as rejected, because nodes with empty
     /// directories would bootstrap a new cluster.
     pub(super) fn check(&self, auto_join: bool) -> Result<Option<Vec<Quarantine>>, ExitReason> {
         let path = match self.status_rx.try_recv() {

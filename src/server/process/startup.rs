@@ -151,7 +151,9 @@ pub fn run_with_signals(mut options: StartOptions, signals: Signals) -> ExitReas
         Some(misplaced_data_search) => misplaced_data_search.annotate_exit(exit),
         None => exit,
     };
-    if let (ExitReason::Corrupt(_), Some(directory)) = (&exit, &directory) {
+    if let (ExitReason::Corrupt(_) | ExitReason::LostWrites(_), Some(directory)) =
+        (&exit, &directory)
+    {
         // The node may have failed before opening the directory, and has yet to record its exit.
         persist_events_in(directory, &recorder);
     }

@@ -285,6 +285,11 @@ impl<I: Io> Server<I> {
         };
         let update = protection.update(self.now, driver.raft_mut());
         driver.set_rollback_reasons(protection.health_reasons(driver.raft()));
+        if let Some(lost) = update.lost_writes {
+            driver.persist_metadata(MetadataUpdate::LostWrites(lost));
+            let detail = format!("no voter has the committed entry {lost} any more");
+            self.logger.log(LogEvent::WritesLost, &detail);
+        }
         if let Some(provenance) = update.provenance_to_persist {
             driver.persist_metadata(MetadataUpdate::Provenance(provenance));
         }

@@ -29,8 +29,16 @@ pub(crate) const TEMP_SUFFIX: &str = ".tmp";
 /// The start of the name of a spare, a preallocated file that will become a segment.
 pub(crate) const SPARE_PREFIX: &str = "spare-";
 
-/// The start of the name of a compacted segment that is kept for reuse.
-pub(crate) const RETIRED_PREFIX: &str = "retired-";
+/// The start and the end of a file name that has a number in between.
+pub(crate) type NumberedName = (&'static str, &'static str);
+
+pub(crate) const SPARE_NAME: NumberedName = (SPARE_PREFIX, TEMP_SUFFIX);
+
+/// A compacted segment that is kept for reuse. It lasts for long, so it must not look like litter.
+pub(crate) const RETIRED_NAME: NumberedName = ("reusable-", ".spare");
+
+/// What startup removes from `log/`, including the retired files of release 0.13.
+const SCRATCH_NAMES: [NumberedName; 3] = [SPARE_NAME, RETIRED_NAME, ("retired-", TEMP_SUFFIX)];
 
 /// The directory that ext4 keeps at the root of a volume. The log or the snapshots may have a volume of their own.
 pub(crate) const LOST_AND_FOUND: &str = "lost+found";
@@ -84,6 +92,27 @@ impl DirectoryLayout {
             empty_hash::FILE_NAME,
         ];
         known.contains(&name) || EVENT_FILES.contains(&name) || name.ends_with(TEMP_SUFFIX)
+    }
+
+    /// Returns whether a node has created a file of this name, and removes it at startup. Other
+    /// programs use the suffix `.tmp` too.
+    pub(crate) fn is_temp_name(name: &str) -> bool {
+        let is_numbered = |name: &str, (prefix, suffix): NumberedName| {
+            let number = name.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(suffix));
+            number.is_some_and(|number| number.parse::<u64>().is_ok())
+        };
+        let is_published = |name: &str| {
+            let records =
+                [("identity.epoch-", ""), ("hardstate.epoch-", ""), ("recovery-", ".json")];
+            ["identity", "hardstate", "lineage", empty_hash::FILE_NAME, PROGRESS_FILE]
+                .contains(&name)
+                || records.into_iter().any(|record| is_numbered(name, record))
+                || parse_segment_name(name).is_some()
+                || parse_snapshot_name(name, SNAPSHOT_SUFFIX).is_some()
+                || name.ends_with(CORRUPT_SUFFIX)
+        };
+        SCRATCH_NAMES.into_iter().any(|scratch| is_numbered(name, scratch))
+            || name.strip_suffix(TEMP_SUFFIX).is_some_and(is_published)
     }
 
     /// Returns whether a name in `log/`, `snapshots/` or `outlines/` is one of the node's

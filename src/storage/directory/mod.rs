@@ -1,8 +1,8 @@
 //! Entry points for opening and modifying a data directory.
 
-pub(super) mod deletion_monitor;
 pub(super) mod empty;
 pub(super) mod layout;
+pub(super) mod monitor;
 pub(super) mod options;
 pub(super) mod space;
 

@@ -1,11 +1,13 @@
 //! Disk space accounting and segment sizing.
 
-use std::io;
 use std::path::Path;
 
-use super::layout::{CORRUPT_SUFFIX, DirectoryLayout, LOST_AND_FOUND};
+use super::layout::{
+    DirectoryLayout, PARTIAL_SUFFIX, SNAPSHOT_SUFFIX, parse_segment_name, parse_snapshot_name,
+};
+use crate::disk::ignore_not_found;
 use crate::threads::shared::SharedStorage;
-use crate::{AccessMode, Disk, DiskFile};
+use crate::{Disk, StorageError};
 
 /// The segment size of a new log, unless `SegmentSize` is smaller.
 const INITIAL_SEGMENT_BYTES: u64 = 4 << 20;
@@ -34,10 +36,9 @@ pub struct DiskSpace {
 }
 
 /// Measures the disk space, and adapts the size of new segments to it.
-pub(crate) fn measure<D: Disk>(shared: &SharedStorage<D>) -> io::Result<DiskSpace> {
-    let (disk, layout) = (&shared.disk, &shared.layout);
-    let total_free_bytes = disk.free_bytes(&layout.log)?;
-    let used_bytes = data_bytes(disk, layout)?;
+pub(crate) fn measure<D: Disk>(shared: &SharedStorage<D>) -> Result<DiskSpace, StorageError> {
+    let total_free_bytes = shared.free_bytes(&shared.layout.log)?;
+    let used_bytes = data_bytes(&shared.disk, &shared.layout)?;
     let capacity =
         total_free_bytes.saturating_add(used_bytes).saturating_sub(shared.min_free_bytes);
     let max_segment_bytes = shared.limit_segment_bytes(max_segment_bytes_for_volume(capacity));
@@ -50,22 +51,25 @@ pub(crate) fn measure<D: Disk>(shared: &SharedStorage<D>) -> io::Result<DiskSpac
 }
 
 /// The combined size of the log and the snapshots.
-pub(super) fn data_bytes<D: Disk>(disk: &D, layout: &DirectoryLayout) -> io::Result<u64> {
+pub(super) fn data_bytes<D: Disk>(disk: &D, layout: &DirectoryLayout) -> Result<u64, StorageError> {
     Ok(directory_bytes(disk, &layout.log)? + directory_bytes(disk, &layout.snapshots)?)
 }
 
-/// The total size of the files in a directory, excluding `.bad` files, which the node never
-/// removes.
-fn directory_bytes<D: Disk>(disk: &D, directory: &Path) -> io::Result<u64> {
-    let names = match disk.list(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-        result => result?,
+/// The total size of the files in a directory that the node will remove some day. That excludes
+/// `.bad` files, and those of other programs.
+fn directory_bytes<D: Disk>(disk: &D, directory: &Path) -> Result<u64, StorageError> {
+    let is_counted = |name: &&String| {
+        let is_snapshot = |suffix| parse_snapshot_name(name, suffix).is_some();
+        parse_segment_name(name).is_some()
+            || is_snapshot(SNAPSHOT_SUFFIX)
+            || is_snapshot(PARTIAL_SUFFIX)
+            || DirectoryLayout::is_temp_name(name)
     };
+    let names = ignore_not_found(disk.list(directory));
+    let names = names.map_err(StorageError::disk("list", directory))?.unwrap_or_default();
     let mut bytes = 0;
-    for name in
-        names.iter().filter(|name| !name.ends_with(CORRUPT_SUFFIX) && *name != LOST_AND_FOUND)
-    {
-        bytes += disk.open(&directory.join(name), AccessMode::Read)?.length()?;
+    for path in names.iter().filter(is_counted).map(|name| directory.join(name)) {
+        bytes += disk.status(&path).map_err(StorageError::disk("read the length of", &path))?.bytes;
     }
     Ok(bytes)
 }

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use super::ignore_not_found;
 use crate::{Disk, StorageError};
 
 /// Renames a file within its directory.
@@ -10,10 +11,14 @@ pub(crate) fn rename_durably(disk: &impl Disk, from: &Path, to: &Path) -> Result
     sync_parent(disk, to)
 }
 
-/// Removes a file. ext4 also releases its blocks only when the removal is durable.
+/// Removes a file, unless it is gone already. ext4 also releases its blocks only when the removal is
+/// durable.
 pub(crate) fn remove_durably(disk: &impl Disk, path: &Path) -> Result<(), StorageError> {
-    disk.remove(path).map_err(StorageError::disk("remove", path))?;
-    sync_parent(disk, path)
+    ignore_not_found(disk.remove(path)).map_err(StorageError::disk("remove", path))?;
+    match sync_parent(disk, path) {
+        Err(error) if error.is_not_found() => Ok(()),
+        result => result,
+    }
 }
 
 /// Makes the creation, renaming or removal of the file at `path` durable.

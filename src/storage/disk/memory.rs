@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use crate::{AccessMode, Disk, DiskFile, MappedRegion};
+use crate::{AccessMode, Disk, DiskFile, FileStatus, Inode, MappedRegion};
 
 /// An in-memory file system. Clones share its contents, which are freed when the last clone is
 /// dropped.
@@ -76,10 +76,16 @@ impl Disk for MemoryDisk {
                 namespace.files.insert(path.to_owned(), file.clone());
                 Ok(file)
             }
-            AccessMode::Read | AccessMode::ReadDirect | AccessMode::Write => {
+            AccessMode::Read | AccessMode::ReadDirect | AccessMode::Scrub | AccessMode::Write => {
                 namespace.files.get(path).cloned().ok_or_else(|| io::ErrorKind::NotFound.into())
             }
         }
+    }
+
+    fn status(&self, path: &Path) -> io::Result<FileStatus> {
+        let file = self.open(path, AccessMode::Read)?;
+        let inode = Inode { device: 0, number: Arc::as_ptr(&file.bytes).addr() as u64 };
+        Ok(FileStatus { bytes: file.length()?, inode })
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

@@ -33,10 +33,28 @@ pub enum AccessMode {
     /// Open an existing file for reading, bypassing the page cache where supported, so that reads
     /// return what is on the device.
     ReadDirect,
+    /// Like `ReadDirect`, for a file that is in use. Its cached pages stay, and where the cache can't
+    /// be bypassed, reads return them.
+    Scrub,
     /// Open an existing file for reading and writing.
     Write,
     /// Create or truncate a file, and open it for reading and writing.
     Create,
+}
+
+/// What a name in a directory refers to.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct FileStatus {
+    pub bytes: u64,
+    pub inode: Inode,
+}
+
+/// Tells a file from all others for as long as it is open. Where files can't be replaced, all may
+/// have the default.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Inode {
+    pub device: u64,
+    pub number: u64,
 }
 
 /// A file system.
@@ -52,6 +70,18 @@ pub trait Disk: Clone + fmt::Debug + Send + Sync + 'static {
     fn list(&self, path: &Path) -> io::Result<Vec<String>>;
 
     fn open(&self, path: &Path, access: AccessMode) -> io::Result<Self::File>;
+
+    /// Looks up a file, which needn't be readable.
+    fn status(&self, path: &Path) -> io::Result<FileStatus> {
+        let bytes = self.open(path, AccessMode::Read)?.length()?;
+        Ok(FileStatus { bytes, inode: Inode::default() })
+    }
+
+    /// Moves a file's modification time to a second that it hasn't had. Programs like `rsync` skip a
+    /// file whose length and second are unchanged, although it was overwritten within that second.
+    fn advance_modification_time(&self, _path: &Path) -> io::Result<()> {
+        Ok(())
+    }
 
     /// Renames a file within its file system, replacing the destination if it exists.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;

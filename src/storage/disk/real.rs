@@ -13,7 +13,7 @@ use rustix::io::{pread, retry_on_intr};
 use super::mapping::FileMapping;
 use super::preallocation::reserve_for_overwrite;
 use super::sync::{sync_all, sync_data};
-use super::{ignore_not_found, write_and_evict};
+use super::{FileStatus, Inode, ignore_not_found, write_and_evict};
 use crate::{AccessMode, Disk, DiskFile, FileSystemType, IoCause, NoFreeInodesError, preallocate};
 
 /// The host's file system.
@@ -91,13 +91,16 @@ impl Disk for RealDisk {
         options.read(true);
         match access {
             AccessMode::Read => {}
-            AccessMode::ReadDirect => {
+            AccessMode::ReadDirect | AccessMode::Scrub => {
                 let flags = OFlags::DIRECT.bits().cast_signed();
                 match options.clone().custom_flags(flags).open(path) {
                     Ok(file) => {
                         let file = RealFile { direct: Some(DirectReader::new(&file)?), file };
                         // ext4 may ignore the flag, for example with `data=journal`.
-                        return file.drop_cache().map(|()| file);
+                        if access == AccessMode::ReadDirect {
+                            file.drop_cache()?;
+                        }
+                        return Ok(file);
                     }
                     // Not every file system supports `O_DIRECT`. In that case, dropping the page
                     // cache has to suffice.
@@ -114,6 +117,18 @@ impl Disk for RealDisk {
         }
         let file = options.open(path).map_err(|error| explain_creation_error(path, error))?;
         Ok(RealFile { file, direct: None })
+    }
+
+    fn status(&self, path: &Path) -> io::Result<FileStatus> {
+        let metadata = fs::metadata(path)?;
+        let inode = Inode { device: metadata.dev(), number: metadata.ino() };
+        Ok(FileStatus { bytes: metadata.len(), inode })
+    }
+
+    fn advance_modification_time(&self, path: &Path) -> io::Result<()> {
+        let file = File::open(path)?;
+        let next_second = file.metadata()?.modified()? + Duration::from_secs(1);
+        file.set_modified(next_second)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

@@ -2,8 +2,9 @@
 //! entries is called a *mark*: it records how much of the segment is durable.
 
 use byteorder::{ByteOrder, LittleEndian};
-use raft_model::{Batch, Index, LogId, Term};
+use raft_model::{Index, LogId, Term};
 
+use super::digest::EntryDigest;
 use crate::disk::page::{MAX_COUNTER, checksum};
 
 /// The length of a block header. The block's entries follow it directly.
@@ -29,28 +30,6 @@ pub(crate) struct BlockHeader {
     pub(crate) digest: Option<EntryDigest>,
 }
 
-/// Ties a block's entries to its header. A torn write in a reused segment can leave a new header in
-/// front of old entries, whose own checksums are valid.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct EntryDigest(u64);
-
-impl EntryDigest {
-    pub(crate) const EMPTY: EntryDigest = EntryDigest(1);
-
-    /// It is odd, so a change of one checksum always changes the digest.
-    const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
-
-    /// Adds the next entry by its checksum, which spares a second pass over its bytes.
-    pub(crate) fn with(self, checksum: u32) -> EntryDigest {
-        EntryDigest(self.0.wrapping_mul(Self::MULTIPLIER).wrapping_add(checksum.into()))
-    }
-
-    pub(crate) fn of(batches: &[Batch]) -> EntryDigest {
-        let entries = batches.iter().flat_map(Batch::iter);
-        entries.fold(EntryDigest::EMPTY, |digest, entry| digest.with(entry.checksum()))
-    }
-}
-
 impl BlockHeader {
     pub(crate) fn encode(&self, salt: u64) -> [u8; BLOCK_HEADER_BYTES] {
         let mut header = [0; BLOCK_HEADER_BYTES];
@@ -61,7 +40,9 @@ impl BlockHeader {
         LittleEndian::write_u64(&mut header[32..40], self.prev.index.0);
         LittleEndian::write_u64(&mut header[40..48], self.prev.term.0);
         LittleEndian::write_u32(&mut header[48..52], self.entry_bytes);
-        LittleEndian::write_u64(&mut header[56..64], self.digest.map_or(0, |digest| digest.0));
+        let (function, digest) = EntryDigest::to_fields(self.digest);
+        header[52] = function;
+        LittleEndian::write_u64(&mut header[56..64], digest);
         let crc = checksum(&header, 8);
         LittleEndian::write_u32(&mut header[8..12], crc);
         header
@@ -82,14 +63,13 @@ impl BlockHeader {
         if index.0 > MAX_COUNTER {
             return None;
         }
-        let digest = LittleEndian::read_u64(&header[56..64]);
         Some(BlockHeader {
             offset,
             prev: LogId { term, index },
             entry_count: LittleEndian::read_u32(&header[12..16]),
             entry_bytes: LittleEndian::read_u32(&header[48..52]),
             watermark: LittleEndian::read_u64(&header[24..32]),
-            digest: (digest != 0).then_some(EntryDigest(digest)),
+            digest: EntryDigest::from_fields(header[52], LittleEndian::read_u64(&header[56..64])),
         })
     }
 

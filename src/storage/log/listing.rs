@@ -6,7 +6,7 @@ use std::path::Path;
 use raft_model::{Index, LogId};
 
 use super::segment::SegmentHeader;
-use crate::directory::layout::{CORRUPT_SUFFIX, DirectoryLayout, TEMP_SUFFIX, parse_segment_name};
+use crate::directory::layout::{CORRUPT_SUFFIX, DirectoryLayout, parse_segment_name};
 use crate::disk::ignore_not_found;
 use crate::disk::page::{PAGE_BYTES, PageError};
 use crate::metadata::hard_state::HardStateRecord;
@@ -53,7 +53,7 @@ impl LogListing {
                 };
                 let header = read_header(disk, &log_dir.join(&name), access)?.and_then(check_name);
                 listing.segments.push(SegmentFile { name, ordinal, first_index, header });
-            } else if name.ends_with(TEMP_SUFFIX) {
+            } else if DirectoryLayout::is_temp_name(&name) {
                 listing.temp_files.push(name);
             } else if name.ends_with(CORRUPT_SUFFIX) {
                 listing.corrupt_backups.push(name);

@@ -308,6 +308,15 @@ impl LogMap {
         }
     }
 
+    /// The earliest entry after which the log can start without the segment `ordinal`. `None` if it
+    /// can't before another segment exists.
+    pub(crate) fn first_base_after(&self, ordinal: u64) -> Option<Index> {
+        let removable = self.removable_segments(Index(u64::MAX), Index(u64::MAX), u64::MAX);
+        let is_later = |count: &usize| self.segments[*count].header.ordinal > ordinal;
+        let count = removable.prefix_lengths.into_iter().find(is_later)?;
+        Some(self.segments[count].header.prev.index)
+    }
+
     /// Removes the first `count` segments from the map and returns their headers. The log then
     /// starts after the `prev` entry of the first remaining segment.
     pub(crate) fn remove_first_segments(&mut self, count: usize) -> Vec<SegmentHeader> {

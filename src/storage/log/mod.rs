@@ -1,6 +1,7 @@
 //! The log's segment files: their format, and how they are written, scanned and read.
 
 pub(super) mod block;
+mod digest;
 pub(super) mod listing;
 pub(super) mod map;
 pub(super) mod open_segment;

@@ -5,7 +5,8 @@ use std::{iter, mem};
 
 use raft_model::{Batch, LogId, TermRun};
 
-use super::block::{BLOCK_HEADER_BYTES, BlockHeader, EntryDigest};
+use super::block::{BLOCK_HEADER_BYTES, BlockHeader};
+use super::digest::EntryDigest;
 use super::map::{BlockLocation, EXTENT_BYTES, Extent, ExtentBuilder, LogMap};
 use super::segment::{FIRST_BLOCK_OFFSET, SegmentHeader, SegmentSpec};
 use crate::disk::durable::rename_durably;
@@ -44,7 +45,9 @@ impl<D: Disk> OpenSegment<D> {
         first_batch: Option<&Batch>,
     ) -> Result<OpenSegment<D>, StorageError> {
         let header = spec.into_header(shared.seed, spare.capacity, spare.is_reused);
+        let inode = spare.inode;
         let (segment, block) = OpenSegment::publish(shared, spare, header, first_batch)?;
+        *shared.open_file() = Some((header.ordinal, inode));
         let mut map = shared.log_map();
         // A reset segment starts the log again after `prev`, which makes all earlier segments
         // obsolete.
@@ -134,6 +137,12 @@ impl<D: Disk> OpenSegment<D> {
             needs_mark: false,
             buffers: (Vec::new(), Vec::new()),
         })
+    }
+
+    /// Shows programs that copy the directory that this segment has changed for the last time.
+    pub(crate) fn advance_modification_time(&self, shared: &SharedStorage<D>) {
+        // Only the file's owner may do this, and the log doesn't depend on it.
+        let _ = shared.disk.advance_modification_time(&shared.layout.log.join(&self.name));
     }
 
     pub(crate) fn end(&self) -> u64 {

@@ -57,9 +57,9 @@ impl OutlineWriter {
         true
     }
 
-    /// Removes all outlines and stops writing new ones.
-    pub(crate) fn disable<D: Disk>(&mut self, shared: &SharedStorage<D>) {
-        self.next_ordinal = u64::MAX;
+    /// Removes all outlines. They are written again later, for the segments that are intact then.
+    pub(crate) fn remove_all<D: Disk>(&mut self, shared: &SharedStorage<D>) {
+        self.next_ordinal = 0;
         // If this fails, the next process runs into the same corruption and tries again.
         let _ = remove_before(shared, u64::MAX);
     }

@@ -17,7 +17,8 @@ use raft_model::{
     PermissionEntries, TermRun,
 };
 
-use super::block::{BLOCK_HEADER_BYTES, BlockHeader, EntryDigest};
+use super::block::{BLOCK_HEADER_BYTES, BlockHeader};
+use super::digest::EntryDigest;
 use super::map::{BlockLocation, ExtentBuilder};
 use super::segment::{FIRST_BLOCK_OFFSET, SegmentHeader};
 use crate::metadata::hard_state::DurableFloor;
@@ -161,6 +162,7 @@ pub(crate) struct ReadWindow<'a, F: DiskFile> {
     path: PathBuf,
     after_read: &'a ReadHook<'a>,
     length: u64,
+    read_bytes: usize,
     buffer_start: u64,
     buffer: Vec<u8>,
     pub(crate) bytes_read: u64,
@@ -170,7 +172,22 @@ impl<'a, F: DiskFile> ReadWindow<'a, F> {
     pub(crate) fn new(file: &'a F, path: PathBuf) -> Result<ReadWindow<'a, F>, StorageError> {
         let length = file.length().map_err(StorageError::disk("read the length of", &path))?;
         let (after_read, buffer) = (NO_HOOK, Vec::new());
-        Ok(ReadWindow { file, path, after_read, length, buffer_start: 0, buffer, bytes_read: 0 })
+        let (read_bytes, buffer_start, bytes_read) = (READ_BUFFER_BYTES, 0, 0);
+        Ok(ReadWindow {
+            file,
+            path,
+            after_read,
+            length,
+            read_bytes,
+            buffer_start,
+            buffer,
+            bytes_read,
+        })
+    }
+
+    /// Reads this much at a time, unless an entry is longer.
+    pub(crate) fn with_read_bytes(self, read_bytes: usize) -> ReadWindow<'a, F> {
+        ReadWindow { read_bytes, ..self }
     }
 
     /// Sets a callback that runs after each read from the file.
@@ -210,7 +227,7 @@ impl<'a, F: DiskFile> ReadWindow<'a, F> {
         }
         let buffered = self.buffer_start..self.buffer_start + self.buffer.len() as u64;
         if !(buffered.start <= offset && offset + len as u64 <= buffered.end) {
-            let read_len = (self.length - offset).min(READ_BUFFER_BYTES.max(len) as u64);
+            let read_len = (self.length - offset).min(self.read_bytes.max(len) as u64);
             self.buffer.resize(read_len as usize, 0);
             self.file
                 .read_at(offset, &mut self.buffer)
@@ -283,13 +300,13 @@ pub(crate) fn read_block<F: DiskFile>(
     mut visit: impl FnMut(&EntryRef<'_>),
 ) -> Result<Result<ScannedBlock, BlockError>, StorageError> {
     let Some(expected) = header.digest else { return read_entries(window, ordinal, header, visit) };
-    let mut digest = EntryDigest::EMPTY;
+    let mut digester = expected.digester();
     let result = read_entries(window, ordinal, header, |entry| {
-        digest = digest.with(entry.checksum());
+        digester.add(entry.bytes(), entry.checksum());
         visit(entry);
     });
     let has_old_entries = match &result {
-        Ok(Ok(_)) => digest != expected,
+        Ok(Ok(_)) => digester.finish() != expected,
         // Only the entries that were written with this header can prove either of these.
         Ok(Err(BlockError::InvalidEntries { is_corruption: true, .. }))
         | Err(StorageError::UnsupportedFormat { .. }) => {
@@ -305,26 +322,30 @@ pub(crate) fn read_block<F: DiskFile>(
     Ok(Err(BlockError::InvalidEntries { entries, offset, reason, is_corruption: false }))
 }
 
-/// The digest of the checksums that are stored after `header`, or `None` if its entries can't be
-/// found by their lengths.
+/// The digest of what is stored after `header`, or `None` if it has no digest, or its entries can't
+/// be found by their lengths.
 fn stored_digest<F: DiskFile>(
     window: &mut ReadWindow<'_, F>,
     header: &BlockHeader,
 ) -> Result<Option<EntryDigest>, StorageError> {
-    let (mut digest, mut position) = (EntryDigest::EMPTY, header.entries_offset());
+    let Some(mut digester) = header.digest.map(EntryDigest::digester) else { return Ok(None) };
+    let mut position = header.entries_offset();
     for _ in 0..header.entry_count {
         // An entry starts with its length and its checksum.
         let mut reader = ByteReader::new(window.get(position, 8)?);
         let (Ok(length), Ok(checksum)) = (reader.u32("length"), reader.u32("checksum")) else {
             return Ok(None);
         };
-        position += u64::from(length);
-        if (length as usize) < ENTRY_HEADER_BYTES || position > header.end() {
+        let end = position + u64::from(length);
+        if !(ENTRY_HEADER_BYTES..=MAX_ENTRY_BYTES).contains(&(length as usize))
+            || end > header.end()
+        {
             return Ok(None);
         }
-        digest = digest.with(checksum);
+        digester.add(window.get(position, length as usize)?, checksum);
+        position = end;
     }
-    Ok(Some(digest))
+    Ok(Some(digester.finish()))
 }
 
 /// Like [`read_block`], but ignores the digest.

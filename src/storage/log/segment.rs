@@ -10,8 +10,9 @@ use crate::metadata::identity::DirectoryIdentity;
 
 const PAGE_KIND: PageKind = PageKind { magic: "RAFTSEGM", format: 1 };
 
-/// A reused segment has a format of its own, because releases up to 0.12 would misread its old bytes.
-const REUSED_PAGE_KIND: PageKind = PageKind { format: 2, ..PAGE_KIND };
+/// A reused segment has a format of its own, because earlier releases would misread it. Format 2
+/// differs only in its [digests](super::digest).
+const REUSED_PAGE_KIND: PageKind = PageKind { format: 3, ..PAGE_KIND };
 
 pub(crate) const FIRST_BLOCK_OFFSET: u64 = PAGE_BYTES as u64;
 

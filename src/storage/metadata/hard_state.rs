@@ -6,6 +6,7 @@
 //! to the second. One copy is therefore intact at all times, and later bit rot in a single copy
 //! loses nothing.
 
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::BufMut;
@@ -19,7 +20,7 @@ use crate::disk::ignore_not_found;
 use crate::disk::page::{
     MAX_COUNTER, PAGE_BODY_OFFSET, PAGE_BYTES, PageError, PageKind, read_counter,
 };
-use crate::{AccessMode, Disk, DiskFile, StorageError};
+use crate::{AccessMode, Disk, DiskFile, Inode, StorageError};
 
 pub(crate) const PAGE_KIND: PageKind = PageKind { magic: "RAFTHARD", format: 1 };
 
@@ -275,6 +276,7 @@ pub(crate) fn create<D: Disk>(
 #[derive(Debug)]
 pub(crate) struct HardStateFile<D: Disk> {
     file: D::File,
+    inode: Inode,
     layout: DirectoryLayout,
     record: HardStateRecord,
 }
@@ -289,8 +291,9 @@ impl<D: Disk> HardStateFile<D> {
     ) -> Result<HardStateFile<D>, StorageError> {
         let path = &layout.hard_state;
         let file = disk.open(path, AccessMode::Write).map_err(StorageError::disk("open", path))?;
+        let inode = disk.status(path).map_err(StorageError::disk("find", path))?.inode;
         let hard_state_file =
-            HardStateFile { file, layout: layout.clone(), record: loaded.record.clone() };
+            HardStateFile { file, inode, layout: layout.clone(), record: loaded.record.clone() };
         if let Some(copy) = loaded.outdated_copy {
             hard_state_file.write_copy(copy)?;
         }
@@ -327,6 +330,57 @@ impl<D: Disk> HardStateFile<D> {
             .write_at(COPY_OFFSETS[copy] as u64, &page)
             .map_err(StorageError::disk("write", path))?;
         self.file.sync().map_err(StorageError::disk("sync", path))
+    }
+}
+
+/// The file of a running node. The log thread updates it, and the file thread checks it.
+#[derive(Clone, Debug)]
+pub(crate) struct SharedHardState<D: Disk>(Arc<Mutex<HardStateFile<D>>>);
+
+impl<D: Disk> SharedHardState<D> {
+    pub(crate) fn new(file: HardStateFile<D>) -> SharedHardState<D> {
+        SharedHardState(Arc::new(Mutex::new(file)))
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, HardStateFile<D>> {
+        self.0.lock().expect("the hard state lock isn't poisoned")
+    }
+
+    /// Writes the file again if it was deleted or replaced, and returns whether it did.
+    /// `reads_contents` looks for damage too.
+    pub(crate) fn rewrite_if_lost(
+        &self,
+        disk: &D,
+        layout: &DirectoryLayout,
+        reads_contents: bool,
+    ) -> Result<bool, StorageError> {
+        let is_lost = |inode: Inode, record: &HardStateRecord| {
+            let Ok(status) = ignore_not_found(disk.status(&layout.hard_state)) else {
+                return false;
+            };
+            let is_damaged = || match read(disk, layout, AccessMode::Scrub) {
+                Ok(loaded) => loaded.outdated_copy.is_some() || loaded.record != *record,
+                Err(error) => error.blames_file(),
+            };
+            status.is_none_or(|status| status.inode != inode) || reads_contents && is_damaged()
+        };
+        // Every write of the log takes the lock, so the first look does without it. An update can
+        // mislead that look, but not the second.
+        let file = self.lock();
+        let (inode, record) = (file.inode, file.record.clone());
+        drop(file);
+        if !is_lost(inode, &record) {
+            return Ok(false);
+        }
+        let mut file = self.lock();
+        if !is_lost(file.inode, &file.record) {
+            return Ok(false);
+        }
+        let record = file.record.clone();
+        create(disk, layout, &record)?;
+        let loaded = LoadedHardState { record, valid_copies: [true; 2], outdated_copy: None };
+        *file = HardStateFile::open(disk, layout, &loaded)?;
+        Ok(true)
     }
 }
 

@@ -131,6 +131,31 @@ pub(crate) fn write<D: Disk>(
     replace_file(disk, &layout.identity, &identity.encode())
 }
 
+/// Writes the file again unless it has two copies of `identity`, and returns whether it did.
+pub(crate) fn rewrite_if_lost<D: Disk>(
+    disk: &D,
+    layout: &DirectoryLayout,
+    identity: &DirectoryIdentity,
+) -> Result<bool, StorageError> {
+    match read(disk, layout, AccessMode::Scrub) {
+        Ok(Some(loaded)) if loaded.identity == *identity && loaded.valid_copies == [true; 2] => {
+            return Ok(false);
+        }
+        Err(error) if !error.blames_file() => return Ok(false),
+        _ => {}
+    }
+    // If the hard state is replaced too, a new file would make the directory look replaced. A torn
+    // write does no harm, since intact sectors get the bytes that they have.
+    match disk.open(&layout.identity, AccessMode::Write) {
+        Ok(file) => {
+            let written = file.write_at(0, &identity.encode()).and_then(|()| file.sync());
+            written.map_err(StorageError::disk("write", &layout.identity))?;
+        }
+        Err(_) => write(disk, layout, identity)?,
+    }
+    Ok(true)
+}
+
 /// Atomically and durably replaces the file at `path`.
 pub(crate) fn replace_file<D: Disk>(
     disk: &D,

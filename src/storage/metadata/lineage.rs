@@ -7,9 +7,9 @@
 //! and synced, so one of them is always intact.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, TryLockError};
 
-use raft_model::{ByteReader, Lineage, Provenance};
+use raft_model::{ByteReader, Lineage, LogId, Provenance};
 
 use super::hard_state::HardStateRecord;
 use super::identity::DirectoryIdentity;
@@ -18,7 +18,8 @@ use crate::disk::ignore_not_found;
 use crate::disk::page::{PAGE_BYTES, PageKind};
 use crate::threads::shared::SharedStorage;
 use crate::{
-    AccessMode, Disk, DiskFile, ErrorClass, IoCause, LineageReport, LineageWork, StorageError,
+    AccessMode, Disk, DiskFile, ErrorClass, Inode, IoCause, LineageReport, LineageWork,
+    StorageError, SyncMode,
 };
 
 const PAGE_KIND: PageKind = PageKind { magic: "RAFTLINE", format: 1 };
@@ -29,6 +30,9 @@ const UNSYNCED_OFFSET: u64 = 0;
 /// The copies are far enough apart that they don't share a device block.
 const SYNCED_OFFSETS: [u64; 2] = [32_768, 65_536];
 
+/// Set if the log was synced up to the committed entry. A synced copy implies that too.
+const FLAG_LOG_SYNCED: u16 = 2;
+
 /// Returns the provenance in `record` (see docs/internals/rollback-protocol.md), updated from the
 /// lineage file.
 pub(crate) fn load_provenance<D: Disk>(
@@ -37,84 +41,175 @@ pub(crate) fn load_provenance<D: Disk>(
     record: &HardStateRecord,
 ) -> Provenance {
     let mut provenance = record.provenance.clone();
-    if let Ok(file) = disk.open(&layout.lineage, AccessMode::Read) {
-        [UNSYNCED_OFFSET]
-            .into_iter()
-            .chain(SYNCED_OFFSETS)
-            .filter_map(|offset| read_copy(&file, offset, record.identity))
-            .for_each(|lineage| provenance.merge_hint(&lineage));
-    }
+    read_copies(disk, layout, record.identity)
+        .for_each(|copy| provenance.merge_hint(&copy.lineage));
     provenance
 }
 
+/// The last entry that was both committed and synced, so that no crash can have taken it from the
+/// log. Read this before the log of a running node.
+pub(crate) fn durable_commit<D: Disk>(
+    disk: &D,
+    layout: &DirectoryLayout,
+    record: &HardStateRecord,
+) -> LogId {
+    let copies = read_copies(disk, layout, record.identity).filter(|copy| copy.is_log_synced);
+    copies.map(|copy| copy.lineage.committed()).fold(record.provenance.lost_commit, Ord::max)
+}
+
+struct LineageCopy {
+    lineage: Lineage,
+    is_log_synced: bool,
+}
+
+fn read_copies<D: Disk>(
+    disk: &D,
+    layout: &DirectoryLayout,
+    owner: DirectoryIdentity,
+) -> impl Iterator<Item = LineageCopy> {
+    let file = disk.open(&layout.lineage, AccessMode::Read).ok();
+    let offsets = [UNSYNCED_OFFSET].into_iter().chain(SYNCED_OFFSETS);
+    offsets.filter_map(move |offset| read_copy(file.as_ref()?, offset, owner))
+}
+
 /// Returns `None` unless the copy is intact and belongs to the node, cluster and epoch of `owner`.
-fn read_copy(file: &impl DiskFile, offset: u64, owner: DirectoryIdentity) -> Option<Lineage> {
+fn read_copy(file: &impl DiskFile, offset: u64, owner: DirectoryIdentity) -> Option<LineageCopy> {
     let mut page = [0; PAGE_BYTES];
     file.read_at(offset, &mut page).ok()?;
     let (flags, body) = PAGE_KIND.decode(&page).ok()?;
     let mut reader = ByteReader::new(body);
     let identity = DirectoryIdentity::decode_fields(flags, &mut reader).ok()?;
-    Lineage::from_bytes(reader.rest()).ok().filter(|_| identity == owner)
+    let lineage = Lineage::from_bytes(reader.rest()).ok().filter(|_| identity == owner)?;
+    let is_log_synced = flags & FLAG_LOG_SYNCED != 0 || offset != UNSYNCED_OFFSET;
+    Some(LineageCopy { lineage, is_log_synced })
 }
 
-fn encode(owner: DirectoryIdentity, lineage: &Lineage) -> Vec<u8> {
+fn encode(owner: DirectoryIdentity, lineage: &Lineage, sync: SyncMode) -> Vec<u8> {
     let mut body = Vec::new();
     owner.encode_fields(&mut body);
     body.extend(lineage.to_bytes());
-    PAGE_KIND.encode(owner.flags(), &body)
+    let synced_flag = if sync == SyncMode::Always { FLAG_LOG_SYNCED } else { 0 };
+    PAGE_KIND.encode(owner.flags() | synced_flag, &body)
 }
 
 /// Writes the lineage file on the calling thread. It spawns no threads.
 #[derive(Debug)]
 pub struct LineageWriter<D: Disk> {
     shared: Arc<SharedStorage<D>>,
-    /// Opened on first use, and kept open, because the path would refer to a different file if
-    /// another volume were mounted there later.
-    file: Option<D::File>,
-    /// Which of the synced copies is overwritten next. `None` before the first sync.
-    next_copy: Option<usize>,
 }
 
 impl<D: Disk> LineageWriter<D> {
     pub(crate) const fn new(shared: Arc<SharedStorage<D>>) -> LineageWriter<D> {
-        LineageWriter { shared, file: None, next_copy: None }
+        LineageWriter { shared }
     }
 
     /// Performs `work`. Only a failed sync is an error, after which the process must exit: a full
     /// disk or a lack of file descriptors is no reason to stop the node.
     pub fn perform(&mut self, work: &LineageWork) -> Result<LineageReport, StorageError> {
-        let owner = self.shared.identity();
-        let page = encode(owner, &work.lineage);
+        let page = encode(self.shared.identity(), &work.lineage, self.shared.sync);
+        let mut file = self.shared.lineage.lock().expect(EXPECT_LOCK);
+        file.write(&self.shared, page, work.needs_sync)
+    }
+}
+
+const EXPECT_LOCK: &str = "the lineage lock isn't poisoned";
+
+/// The open file, and what this process has written to it.
+#[derive(Debug)]
+pub(crate) struct LineageFile<D: Disk> {
+    /// Opened on first use, and kept open, because the path would refer to a different file if
+    /// another volume were mounted there later.
+    file: Option<(D::File, Inode)>,
+    /// Which of the synced copies is overwritten next. `None` before the first sync.
+    next_copy: Option<usize>,
+    /// The contents of the unsynced copy and of the newer synced one. Empty until they are written.
+    unsynced_page: Vec<u8>,
+    synced_page: Vec<u8>,
+}
+
+impl<D: Disk> Default for LineageFile<D> {
+    fn default() -> LineageFile<D> {
+        let (unsynced_page, synced_page) = (Vec::new(), Vec::new());
+        LineageFile { file: None, next_copy: None, unsynced_page, synced_page }
+    }
+}
+
+/// Writes the file again if it was deleted or replaced, and returns whether it did. `reads_contents`
+/// looks for damage too.
+pub(crate) fn rewrite_if_lost<D: Disk>(
+    shared: &SharedStorage<D>,
+    reads_contents: bool,
+) -> Result<bool, StorageError> {
+    let mut file = match shared.lineage.try_lock() {
+        // The lineage thread may be waiting for the disk.
+        Err(TryLockError::WouldBlock) => return Ok(false),
+        result => result.expect(EXPECT_LOCK),
+    };
+    if file.unsynced_page.is_empty() || !file.is_lost(shared, reads_contents) {
+        return Ok(false);
+    }
+    let path = &shared.layout.lineage;
+    let reopened = open(shared).map_err(StorageError::disk("open", path))?;
+    let page = std::mem::take(&mut file.unsynced_page);
+    *file = LineageFile { file: Some(reopened), ..LineageFile::default() };
+    file.write(shared, page, shared.sync == SyncMode::Always).map(|_| true)
+}
+
+fn open<D: Disk>(shared: &SharedStorage<D>) -> io::Result<(D::File, Inode)> {
+    let open_with = |access| shared.disk.open(&shared.layout.lineage, access);
+    // Creating the file would truncate one that exists.
+    let file = ignore_not_found(open_with(AccessMode::Write))?
+        .map_or_else(|| open_with(AccessMode::Create), Ok)?;
+    Ok((file, shared.disk.status(&shared.layout.lineage)?.inode))
+}
+
+impl<D: Disk> LineageFile<D> {
+    fn is_lost(&self, shared: &SharedStorage<D>, reads_contents: bool) -> bool {
+        let (Some((_, inode)), path) = (&self.file, &shared.layout.lineage) else { return false };
+        let Ok(status) = ignore_not_found(shared.disk.status(path)) else { return false };
+        let is_damaged = || {
+            let Ok(file) = shared.disk.open(path, AccessMode::Scrub) else { return false };
+            let differs = |offset, expected: &[u8]| {
+                let mut page = vec![0; expected.len()];
+                file.read_at(offset, &mut page).is_err() || page != expected
+            };
+            differs(UNSYNCED_OFFSET, &self.unsynced_page)
+                || self
+                    .next_copy
+                    .is_some_and(|next| differs(SYNCED_OFFSETS[1 - next], &self.synced_page))
+        };
+        status.is_none_or(|status| status.inode != *inode) || reads_contents && is_damaged()
+    }
+
+    fn write(
+        &mut self,
+        shared: &SharedStorage<D>,
+        page: Vec<u8>,
+        needs_sync: bool,
+    ) -> Result<LineageReport, StorageError> {
         if self.file.is_none() {
-            self.file = self.open().ok();
+            self.file = open(shared).ok();
         }
-        if let Some(file) = &self.file {
-            // A failure leaves an older copy or none.
-            let _ = file.write_at(UNSYNCED_OFFSET, &page);
-        }
-        if !work.needs_sync {
+        // A failure leaves an older copy or none.
+        let written = self.file.as_ref().map(|(file, _)| file.write_at(UNSYNCED_OFFSET, &page));
+        self.unsynced_page =
+            if matches!(written, Some(Ok(()))) { page.clone() } else { Vec::new() };
+        if !needs_sync {
             return Ok(LineageReport::Done);
         }
-        match self.write_synced_copy(owner, &page) {
+        match self.write_synced_copy(shared, page) {
             Err(error) if error.class() == ErrorClass::NoSpace => Ok(LineageReport::NotDurable),
             result => result,
         }
     }
 
-    fn open(&self) -> io::Result<D::File> {
-        let open_with = |access| self.shared.disk.open(&self.shared.layout.lineage, access);
-        // Creating the file would truncate one that exists.
-        ignore_not_found(open_with(AccessMode::Write))?
-            .map_or_else(|| open_with(AccessMode::Create), Ok)
-    }
-
     fn write_synced_copy(
         &mut self,
-        owner: DirectoryIdentity,
-        page: &[u8],
+        shared: &SharedStorage<D>,
+        page: Vec<u8>,
     ) -> Result<LineageReport, StorageError> {
-        let Some(file) = &self.file else { return Ok(LineageReport::NotDurable) };
-        let (disk, layout) = (&self.shared.disk, &self.shared.layout);
+        let Some((file, _)) = &self.file else { return Ok(LineageReport::NotDurable) };
+        let (disk, layout) = (&shared.disk, &shared.layout);
         let sync_error = |path| StorageError::disk_or_no_space("sync", path, PAGE_BYTES as u64);
         let copy = if let Some(copy) = self.next_copy {
             copy
@@ -128,15 +223,16 @@ impl<D: Disk> LineageWriter<D> {
                     _ => Ok(LineageReport::NotDurable),
                 };
             }
-            let [first, second] = SYNCED_OFFSETS
-                .map(|offset| read_copy(file, offset, owner).map(|lineage| lineage.committed()));
+            let [first, second] = SYNCED_OFFSETS.map(|offset| {
+                read_copy(file, offset, shared.identity()).map(|copy| copy.lineage.committed())
+            });
             usize::from(second < first)
         };
-        if file.write_at(SYNCED_OFFSETS[copy], page).is_err() {
+        if file.write_at(SYNCED_OFFSETS[copy], &page).is_err() {
             return Ok(LineageReport::NotDurable);
         }
         file.sync().map_err(sync_error(&layout.lineage))?;
-        self.next_copy = Some(1 - copy);
+        (self.next_copy, self.synced_page) = (Some(1 - copy), page);
         Ok(LineageReport::Done)
     }
 }

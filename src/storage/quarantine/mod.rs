@@ -35,6 +35,7 @@ const MAX_QUARANTINES: usize = 4;
 const SUPERSEDED_PREFIX: &str = "superseded-";
 const FORKED_PREFIX: &str = "entries-from-";
 pub(super) const UNVERIFIED_PREFIX: &str = "unverified-";
+const LOST_WRITES_PREFIX: &str = "lost-writes-";
 
 const COPY_BUFFER_BYTES: u64 = 1 << 20;
 
@@ -57,6 +58,8 @@ pub enum Quarantine {
     Entries(PathBuf),
     /// A copy of a log that was too old to be compared with the leader's, which has replaced it.
     Unverified(PathBuf),
+    /// An empty directory, which records that all voters have lost committed entries.
+    LostWrites(PathBuf),
 }
 
 impl Quarantine {
@@ -68,6 +71,9 @@ impl Quarantine {
                 Some(Quarantine::Directory(parent.join(name)))
             }
             _ if name.starts_with(FORKED_PREFIX) => Some(Quarantine::Entries(parent.join(name))),
+            _ if name.starts_with(LOST_WRITES_PREFIX) => {
+                Some(Quarantine::LostWrites(parent.join(name)))
+            }
             _ if name.starts_with(UNVERIFIED_PREFIX) => {
                 // A running node may still be making the copy.
                 let copy = DirectoryLayout::new(&parent.join(name));
@@ -275,6 +281,17 @@ impl<D: Disk> PendingQuarantine<D> {
     }
 }
 
+/// Durably records that the cluster has gone on without the `committed` entry.
+pub(super) fn record_lost_writes<D: Disk>(
+    disk: &D,
+    layout: &DirectoryLayout,
+    committed: LogId,
+) -> Result<(), StorageError> {
+    let LogId { index, term } = committed;
+    let path = layout.quarantine.join(format!("{LOST_WRITES_PREFIX}to-{index}-term-{term}"));
+    disk.create_directory(&path).map_err(StorageError::disk_or_no_space("create", &path, 0))
+}
+
 /// Whether `target` has its hard state, the last file to be transferred.
 pub(super) fn is_complete<D: Disk>(
     disk: &D,
@@ -290,7 +307,8 @@ pub(super) fn check_limit<D: Disk>(
     target: &DirectoryLayout,
 ) -> Result<(), StorageError> {
     let parent = &layout.quarantine;
-    let names = list_if_exists(disk, parent)?;
+    let mut names = list_if_exists(disk, parent)?;
+    names.retain(|name| !name.starts_with(LOST_WRITES_PREFIX));
     // Precautionary copies have their own limit, so that they never block a quarantine.
     let is_copy = |path: &Path| {
         path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(UNVERIFIED_PREFIX))

@@ -99,8 +99,7 @@ impl<D: Disk> SnapshotBuilder<D> {
 
     /// Removes the unfinished file.
     pub(super) fn abort(&self, shared: &SharedStorage<D>) -> Result<(), StorageError> {
-        let path = &self.temp_path;
-        shared.disk.remove(path).map_err(StorageError::disk("remove", path))
+        shared.remove(&self.temp_path)
     }
 
     /// Removes the unfinished file if the disk is full.

@@ -36,6 +36,7 @@ pub use format::SnapshotHeader;
 pub(super) use quarantine::quarantine_all;
 pub use raft_model::SnapshotSource;
 pub use reader::SnapshotFile;
+pub(super) use reader::SnapshotReader;
 pub(super) use receiver::PartialSnapshot;
 pub use selection::LoadedSnapshot;
 pub(super) use selection::{

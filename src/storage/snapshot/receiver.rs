@@ -197,8 +197,7 @@ impl<D: Disk> SnapshotReceiver<D> {
                 DirectoryLayout::temp_path(&progress_path),
                 shared.layout.partial_snapshot(id.last),
             ] {
-                ignore_not_found(shared.disk.remove(&path))
-                    .map_err(StorageError::disk("remove", &path))?;
+                shared.remove(&path)?;
             }
         }
         result
@@ -407,7 +406,7 @@ impl<D: Disk> SnapshotReceiver<D> {
         self.remove_progress_file(shared)?;
         let SnapshotReceiver { path, data_file, .. } = self;
         drop(data_file);
-        shared.disk.remove(&path).map_err(StorageError::disk("remove", &path))
+        shared.remove(&path)
     }
 
     pub(super) fn remove_progress_file(

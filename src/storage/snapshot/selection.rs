@@ -11,7 +11,7 @@ use super::reader::{READ_STEP_BYTES, SnapshotFile, SnapshotReader, SnapshotResul
 use super::receiver::{self, PartialSnapshot};
 use super::{SnapshotFileError, SnapshotHeader, SnapshotSink};
 use crate::directory::layout::{
-    CORRUPT_SUFFIX, DirectoryLayout, PARTIAL_SUFFIX, PROGRESS_FILE, SNAPSHOT_SUFFIX, TEMP_SUFFIX,
+    CORRUPT_SUFFIX, DirectoryLayout, PARTIAL_SUFFIX, PROGRESS_FILE, SNAPSHOT_SUFFIX,
     parse_snapshot_name, snapshot_name,
 };
 use crate::disk::durable::{remove_durably, sync_parent};
@@ -49,7 +49,7 @@ pub(crate) fn list<D: Disk>(
             listing.transfer_files.insert(0, name);
         } else if parse_snapshot_name(&name, PARTIAL_SUFFIX).is_some() {
             listing.transfer_files.push(name);
-        } else if name.ends_with(TEMP_SUFFIX) {
+        } else if DirectoryLayout::is_temp_name(&name) {
             listing.temp_files.push(name);
         } else if parse_snapshot_name(&name, CORRUPT_SUFFIX).is_some() {
             listing.quarantined.push(name);

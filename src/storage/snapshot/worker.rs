@@ -12,6 +12,7 @@ use super::reader::{SnapshotFile, SnapshotReader};
 use super::receiver::{PartialSnapshot, SnapshotReceiver};
 use super::{PayloadError, SnapshotFileError, SnapshotHeader, SnapshotSink, SnapshotSource};
 use crate::disk::durable::{remove_durably, rename_durably};
+use crate::disk::ignore_not_found;
 use crate::threads::shared::SharedStorage;
 use crate::{AccessMode, Disk, DiskFile, ErrorClass, FileReport, StorageError};
 
@@ -23,7 +24,11 @@ pub(crate) struct SnapshotWorker<D: Disk> {
     shared: Arc<SharedStorage<D>>,
     /// The complete snapshots, newest first.
     retained: Vec<SnapshotId>,
+    /// Those of `retained` whose files were deleted or damaged.
+    lost: Vec<SnapshotId>,
     builder: Option<SnapshotBuilder<D>>,
+    /// Whether the last snapshot that was built has read back differently.
+    has_failed_verification: bool,
     receiver: Option<SnapshotReceiver<D>>,
     load: Option<ActiveLoad<D>>,
     /// The snapshots that are being read for peers, least recently used first.
@@ -65,8 +70,17 @@ impl<D: Disk> SnapshotWorker<D> {
         let receiver = partial_snapshot
             .map(|partial| SnapshotReceiver::resume(&shared, partial))
             .transpose()?;
-        let (builder, load, open_files, section_buffer) = (None, None, Vec::new(), Vec::new());
-        Ok(SnapshotWorker { shared, retained, builder, receiver, load, open_files, section_buffer })
+        Ok(SnapshotWorker {
+            shared,
+            retained,
+            lost: Vec::new(),
+            builder: None,
+            has_failed_verification: false,
+            receiver,
+            load: None,
+            open_files: Vec::new(),
+            section_buffer: Vec::new(),
+        })
     }
 
     /// The highest index up to which the log may be compacted. The second newest snapshot covers
@@ -90,7 +104,7 @@ impl<D: Disk> SnapshotWorker<D> {
                 self.builder = Some(builder);
                 Ok(FileReport::SnapshotPending { bytes, drained_source: None })
             }
-            Err(error) => report_if_no_space(error),
+            Err(error) => self.report_failed_build(error),
         }
     }
 
@@ -106,20 +120,34 @@ impl<D: Disk> SnapshotWorker<D> {
                 Ok(FileReport::SnapshotPending { bytes: builder.written_bytes(), drained_source })
             }
             Ok(BuildProgress::Saved(id)) => {
-                self.builder = None;
+                (self.builder, self.has_failed_verification) = (None, false);
                 self.add_retained(id);
                 Ok(FileReport::SnapshotSaved { snapshot: id })
             }
-            Err(error) => {
-                self.builder = None;
-                report_if_no_space(error)
-            }
+            Err(error) => self.report_failed_build(error),
         }
+    }
+
+    /// Neither a full disk nor the loss of the unfinished file is fatal. But if two files in a row
+    /// read back differently, the device can't be trusted.
+    fn report_failed_build(&mut self, error: StorageError) -> Result<FileReport, StorageError> {
+        let builder = self.builder.take();
+        if error.class() == ErrorClass::NoSpace {
+            return Ok(FileReport::NoSpaceForSnapshot(error));
+        }
+        let is_first_damage = error.class() == ErrorClass::Corrupt
+            && !std::mem::replace(&mut self.has_failed_verification, true);
+        if !is_first_damage && !error.is_not_found() {
+            return Err(error);
+        }
+        builder.map_or(Ok(()), |builder| builder.abort(&self.shared))?;
+        Ok(FileReport::SnapshotInterrupted(error))
     }
 
     /// Adds a snapshot to the retained set, replacing any snapshot with the same last entry.
     fn add_retained(&mut self, id: SnapshotId) {
         self.retained.retain(|other| other.last != id.last);
+        self.lost.retain(|other| other.last != id.last);
         self.open_files.retain(|cached| cached.id.last != id.last);
         self.retained.push(id);
         self.retained
@@ -133,41 +161,42 @@ impl<D: Disk> SnapshotWorker<D> {
         offset: u64,
         max_bytes: usize,
     ) -> Result<Option<Bytes>, StorageError> {
-        if offset >= id.bytes || !self.ensure_open(id)? {
+        if offset >= id.bytes || !self.intact().any(|intact| intact == id) {
+            return Ok(None);
+        }
+        match self.read_section(id, offset, max_bytes) {
+            Ok(Some(bytes)) => return Ok(Some(bytes)),
+            Err(error) if !error.blames_file() => return Err(error),
+            Ok(None) | Err(_) => self.mark_lost(id),
+        }
+        Ok(None)
+    }
+
+    /// Returns `None` if the snapshot is corrupt.
+    fn read_section(
+        &mut self,
+        id: SnapshotId,
+        offset: u64,
+        max_bytes: usize,
+    ) -> Result<Option<Bytes>, StorageError> {
+        if !self.ensure_open(id)? {
             return Ok(None);
         }
         let cached = self.open_files.last_mut().expect("the file was just opened");
         let max_bytes = max_bytes.clamp(1, MAX_CHUNK_BYTES);
-        match cached.file.read_section(&mut self.section_buffer, offset, max_bytes)? {
-            Ok(range) => Ok(Some(Bytes::copy_from_slice(&self.section_buffer[range]))),
-            Err(_) => {
-                self.open_files.pop();
-                Ok(None)
-            }
-        }
+        let range = cached.file.read_section(&mut self.section_buffer, offset, max_bytes)?;
+        Ok(range.ok().map(|range| Bytes::copy_from_slice(&self.section_buffer[range])))
     }
 
-    /// Opens the snapshot and marks it as most recently used. Returns `false` if it is unavailable.
+    /// Opens the snapshot and marks it as most recently used. Returns `false` if it is corrupt.
     fn ensure_open(&mut self, id: SnapshotId) -> Result<bool, StorageError> {
         if let Some(position) = self.open_files.iter().position(|cached| cached.id == id) {
             let cached = self.open_files.remove(position);
             self.open_files.push(cached);
             return Ok(true);
         }
-        if !self.retained.contains(&id) {
+        let Ok(file) = self.open_to_load(&self.shared.layout.snapshot(id.last), id)? else {
             return Ok(false);
-        }
-        let path = self.shared.layout.snapshot(id.last);
-        // Readahead would queue up requests that the log's syncs have to wait for.
-        let file = match SnapshotFile::open_with(&self.shared.disk, &path, AccessMode::ReadDirect) {
-            Ok(Ok(file)) if file.id() == id => file,
-            Ok(_) => return Ok(false),
-            Err(StorageError::Disk { source, .. })
-                if source.kind() == std::io::ErrorKind::NotFound =>
-            {
-                return Ok(false);
-            }
-            Err(error) => return Err(error),
         };
         if self.open_files.len() == MAX_OPEN_FILES {
             self.open_files.remove(0);
@@ -209,6 +238,10 @@ impl<D: Disk> SnapshotWorker<D> {
             Err(error) if error.class() == ErrorClass::NoSpace => {
                 Ok(FileReport::NoSpaceForChunk { snapshot: id, next_offset, error })
             }
+            // The files were deleted as they were created, so the transfer starts over.
+            Err(error) if error.is_not_found() => {
+                Ok(FileReport::ChunkStored { snapshot: id, next_offset })
+            }
             Err(error) => Err(error),
         }
     }
@@ -235,7 +268,11 @@ impl<D: Disk> SnapshotWorker<D> {
         let (path, file) = receiver.file();
         // Evict the cached pages, so that the load verifies what is on the device.
         file.drop_cache().map_err(StorageError::disk("drop the cache of", path))?;
-        match self.open_to_load(path, id)? {
+        let opened = match self.open_to_load(path, id) {
+            Err(error) if error.is_not_found() => Err(deleted_error()),
+            result => result?,
+        };
+        match opened {
             Ok(file) => {
                 self.load = Some(ActiveLoad {
                     reader: file.into_reader(),
@@ -267,6 +304,7 @@ impl<D: Disk> SnapshotWorker<D> {
         path: &Path,
         id: SnapshotId,
     ) -> Result<Result<SnapshotFile<D>, SnapshotFileError>, StorageError> {
+        // Readahead would queue up requests that the log's syncs have to wait for.
         Ok(match SnapshotFile::open_with(&self.shared.disk, path, AccessMode::ReadDirect)? {
             Ok(file) if file.id() != id => {
                 let reason = "the file belongs to another snapshot".to_owned();
@@ -316,11 +354,15 @@ impl<D: Disk> SnapshotWorker<D> {
 
     /// Renames the received snapshot to its final name, and adds it to the retained set.
     fn publish_received(&mut self) -> Result<FileReport, StorageError> {
+        let receiver = self.receiver.as_ref().expect("a received snapshot has a receiver");
+        let (id, (from, _)) = (receiver.id(), receiver.file());
+        match rename_durably(&self.shared.disk, from, &self.shared.layout.snapshot(id.last)) {
+            Err(error) if error.is_not_found() => return self.reject_received(deleted_error()),
+            result => result?,
+        }
         let load = self.load.take().expect("a snapshot was loaded");
+        let header = load.reader.snapshot().header().clone();
         let receiver = self.receiver.take().expect("a received snapshot has a receiver");
-        let (id, header) = (receiver.id(), load.reader.snapshot().header().clone());
-        let (from, _) = receiver.file();
-        rename_durably(&self.shared.disk, from, &self.shared.layout.snapshot(id.last))?;
         receiver.remove_progress_file(&self.shared)?;
         self.add_retained(id);
         Ok(FileReport::ReceivedLoaded { snapshot: id, header, sink: load.sink })
@@ -347,24 +389,22 @@ impl<D: Disk> SnapshotWorker<D> {
     ///
     /// # Panics
     ///
-    /// Panics if no remaining snapshot covers the start of the log.
+    /// Panics if that would remove the last snapshot that covers the start of the log.
     pub(crate) fn remove_all_except(
         &mut self,
         keep: &[SnapshotId],
         base: LogId,
     ) -> Result<FileReport, StorageError> {
         let should_keep = |retained: &SnapshotId| keep.contains(retained);
-        let covers_base = self
-            .retained
-            .iter()
-            .any(|retained| should_keep(retained) && retained.last.index >= base.index);
+        let covering = Vec::from_iter(self.intact().filter(|id| id.last.index >= base.index));
         assert!(
-            base == LogId::ORIGIN || covers_base,
+            base == LogId::ORIGIN || covering.is_empty() || covering.iter().any(should_keep),
             "the log begins after {base}, which none of {keep:?} covers"
         );
         // Close the files first: an open file holds on to disk space that the next snapshot may
         // need.
         self.open_files.retain(|cached| should_keep(&cached.id));
+        self.lost.retain(should_keep);
         let mut removed_count = 0;
         while let Some(position) = self.retained.iter().rposition(|retained| !should_keep(retained))
         {
@@ -377,15 +417,62 @@ impl<D: Disk> SnapshotWorker<D> {
     }
 }
 
+/// Snapshots that were deleted or damaged.
+impl<D: Disk> SnapshotWorker<D> {
+    /// The snapshots that aren't known to be lost, newest first.
+    pub(crate) fn intact(&self) -> impl Iterator<Item = SnapshotId> {
+        self.retained.iter().copied().filter(|id| !self.lost.contains(id))
+    }
+
+    pub(crate) fn lost(&self) -> &[SnapshotId] {
+        &self.lost
+    }
+
+    fn mark_lost(&mut self, id: SnapshotId) {
+        self.open_files.retain(|cached| cached.id != id);
+        self.lost.push(id);
+    }
+
+    /// Marks the snapshots whose files were deleted or truncated as lost.
+    pub(crate) fn find_missing(&mut self) {
+        let SharedStorage { disk, layout, .. } = &*self.shared;
+        let is_missing = |id: &SnapshotId| {
+            let status = ignore_not_found(disk.status(&layout.snapshot(id.last)));
+            status.is_ok_and(|status| status.is_none_or(|status| status.bytes < id.bytes))
+        };
+        let missing = Vec::from_iter(self.intact().filter(is_missing));
+        missing.into_iter().for_each(|id| self.mark_lost(id));
+    }
+
+    /// Verifies the next `budget` bytes of an intact snapshot, and marks it as lost if that fails.
+    /// `reader` keeps the position. Returns whether more bytes follow.
+    pub(crate) fn scrub(
+        &mut self,
+        id: SnapshotId,
+        reader: &mut Option<SnapshotReader<D>>,
+        budget: u64,
+    ) -> bool {
+        let result = match reader {
+            Some(reader) => reader.step(budget, &mut |_| Ok(())),
+            None => self.open_to_load(&self.shared.layout.snapshot(id.last), id).map(|file| {
+                *reader = Some(file?.into_reader());
+                Ok(false)
+            }),
+        };
+        match result {
+            Ok(Ok(is_finished)) => return !is_finished,
+            Err(error) if !error.blames_file() => {}
+            Ok(Err(_)) | Err(_) => self.mark_lost(id),
+        }
+        false
+    }
+}
+
 fn report_incomplete(snapshot: SnapshotId, next_offset: u64) -> FileReport {
     let error = PayloadError::Malformed("it wasn't received completely".to_owned());
     FileReport::ReceivedInvalid { snapshot, reason: error.into(), next_offset }
 }
 
-/// A full disk aborts the snapshot, but isn't fatal for the worker.
-fn report_if_no_space(error: StorageError) -> Result<FileReport, StorageError> {
-    match error.class() {
-        ErrorClass::NoSpace => Ok(FileReport::NoSpaceForSnapshot(error)),
-        _ => Err(error),
-    }
+fn deleted_error() -> SnapshotFileError {
+    SnapshotFileError::Damaged { offset: 0, what: "the file was deleted".to_owned() }
 }

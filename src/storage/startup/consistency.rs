@@ -5,9 +5,11 @@
 
 use raft_model::{BootstrapEntry, ClusterId, Epoch, Index, LogId};
 
+use super::collect_configurations;
 use crate::directory::layout::DirectoryLayout;
 use crate::metadata::hard_state::HardStateRecord;
 use crate::metadata::identity::DirectoryIdentity;
+use crate::metadata::lineage::durable_commit;
 use crate::snapshot::{self, SnapshotListing, SnapshotSelection};
 use crate::startup::log_recovery::ScannedLog;
 use crate::{AccessMode, Corruption, Disk, StorageError};
@@ -131,4 +133,28 @@ pub(crate) fn check_snapshot_coverage(
         return corruption(reason, Some(base.index));
     }
     Ok(())
+}
+
+/// Returns a committed entry that the log has lost, although its end looks like that after a crash.
+/// Fails if the node is the only voter, since it would then elect itself and go on without it.
+pub(super) fn find_lost_commit<D: Disk>(
+    disk: &D,
+    layout: &DirectoryLayout,
+    record: &HardStateRecord,
+    selection: &SnapshotSelection,
+    log: &ScannedLog,
+) -> Result<Option<LogId>, StorageError> {
+    let snapshot_last = selection.loaded.as_ref().map(|loaded| loaded.id.last);
+    let last = snapshot_last.filter(|last| !log.map.contains(*last)).unwrap_or(log.map.last());
+    let committed = durable_commit(disk, layout, record);
+    if committed <= last {
+        return Ok(None);
+    }
+    let configuration = collect_configurations(log, selection).pop();
+    let members = configuration.iter().flat_map(|(_, configuration)| configuration.members());
+    let voters = members.filter(|info| info.standing.votes()).map(|info| info.id);
+    if voters.eq([record.identity.node]) {
+        return Err(StorageError::LostWrites { path: layout.root.clone(), last, committed });
+    }
+    Ok(Some(committed))
 }

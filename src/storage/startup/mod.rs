@@ -21,12 +21,13 @@ use std::path::Path;
 
 use raft_model::{Boot, BootstrapEntry, Configuration, HardState, Index, LogId, LogTime};
 
-use self::consistency::{check_cluster, find_interrupted_restore};
+use self::consistency::{check_cluster, find_interrupted_restore, find_lost_commit};
 pub(super) use self::consistency::{check_owner, check_snapshot_coverage, log_cluster};
-use self::log_recovery::{SURPLUS_NOTE, ScannedLog, ScannedSegment, read_log_at_startup};
+use self::log_recovery::{ScannedLog, ScannedSegment, read_log_at_startup};
 use self::recovered::RecoveredParts;
+use self::report::build_report;
 use super::directory::layout::{
-    DirectoryLayout, LOST_AND_FOUND, PARTIAL_SUFFIX, PROGRESS_FILE, SNAPSHOT_SUFFIX, TEMP_SUFFIX,
+    DirectoryLayout, LOST_AND_FOUND, PARTIAL_SUFFIX, PROGRESS_FILE, SNAPSHOT_SUFFIX,
     parse_segment_name,
 };
 use super::disk::durable::remove_durably;
@@ -81,6 +82,7 @@ pub(super) fn open<D: Disk>(
     let selection =
         snapshot::select(&disk, &layout, &snapshots, preload, cluster, &log.map, make_sink)?;
     check_snapshot_coverage(&layout, &selection, &log)?;
+    let lost_commit = find_lost_commit(&disk, &layout, &hard_state_file.record, &selection, &log)?;
     let parts = SharedStorageParts {
         disk,
         layout,
@@ -96,7 +98,14 @@ pub(super) fn open<D: Disk>(
     };
     finish_recovery(
         parts,
-        VerifiedDirectory { identity_file, hard_state_file, log, snapshots, selection },
+        VerifiedDirectory {
+            identity_file,
+            hard_state_file,
+            log,
+            snapshots,
+            selection,
+            lost_commit,
+        },
     )
 }
 
@@ -117,6 +126,8 @@ struct VerifiedDirectory {
     log: ScannedLog,
     snapshots: SnapshotListing,
     selection: SnapshotSelection,
+    /// A committed entry that the log has lost.
+    lost_commit: Option<LogId>,
 }
 
 /// Formats an empty directory, and makes an existing one durable.
@@ -218,8 +229,9 @@ fn format_directory<D: Disk>(
         |evidence| layout.corruption(&layout.identity, 0, format!("it is missing, but {evidence}"));
     let log_names = ignore_not_found(disk.list(&layout.log))
         .map_err(StorageError::disk("list", &layout.log))?;
-    if log_names.iter().flatten().any(|name| !name.ends_with(TEMP_SUFFIX) && name != LOST_AND_FOUND)
-    {
+    let is_log_file =
+        |name: &String| !DirectoryLayout::is_temp_name(name) && name != LOST_AND_FOUND;
+    if log_names.iter().flatten().any(is_log_file) {
         return Err(missing_identity("there is a log").into());
     }
     if !snapshot_names(disk, layout)?.is_empty() {
@@ -249,14 +261,15 @@ fn finish_recovery<D: Disk>(
     parts: SharedStorageParts<D>,
     verified: VerifiedDirectory,
 ) -> Result<OpenOutcome<D>, StorageError> {
+    let mut report = build_report(&verified);
     let VerifiedDirectory {
         identity_file,
         hard_state_file: loaded_hard_state,
         log,
         snapshots,
         selection,
+        lost_commit,
     } = verified;
-    let mut report = build_report(&identity_file, &loaded_hard_state, &log, &snapshots, &selection);
     let mut hard_state = HardStateFile::open(&parts.disk, &parts.layout, &loaded_hard_state)?;
     remove_temp_files(&parts.disk, &parts.layout, &log.temp_files)?;
     selection.clean_up(&parts.disk, &parts.layout, &snapshots)?;
@@ -291,6 +304,7 @@ fn finish_recovery<D: Disk>(
         record.boot = boot;
         // The node is about to serve this commit index, which the last process may not have synced.
         record.provenance = load_provenance(&shared.disk, &shared.layout, record);
+        record.provenance.record_lost_commit(lost_commit.unwrap_or(LogId::ORIGIN));
         // The provenance forgets a commit that the log lacks.
         let stop_index = &mut record.last_stop.commit_index;
         *stop_index = record.provenance.committed.index.max(*stop_index);
@@ -389,58 +403,6 @@ fn find_bootstrap_entry(log: &ScannedLog, selection: &SnapshotSelection) -> Boot
     entry.expect("a verified log starts with the bootstrap entry or after a snapshot")
 }
 
-fn build_report(
-    identity_file: &LoadedIdentity,
-    hard_state: &LoadedHardState,
-    log: &ScannedLog,
-    snapshots: &SnapshotListing,
-    selection: &SnapshotSelection,
-) -> RecoveryReport {
-    let mut notes = Vec::new();
-    for (name, copies) in
-        [("identity", identity_file.valid_copies), ("hard state", hard_state.valid_copies)]
-    {
-        for (copy, is_valid) in copies.iter().enumerate() {
-            if !is_valid {
-                let number = copy + 1;
-                notes.push(format!("copy {number} of the {name} was bad and was rewritten"));
-            }
-        }
-    }
-    let snapshot_cluster =
-        selection.loaded.as_ref().map(|loaded| (loaded.head.cluster, loaded.head.epoch));
-    if let Some((cluster, epoch)) = log_cluster(log).or(snapshot_cluster)
-        && identity_file.identity.cluster != Some((cluster, epoch))
-    {
-        notes.push(match identity_file.identity.cluster {
-            Some((old_cluster, _)) if old_cluster == cluster => {
-                format!("an interrupted change to epoch {epoch} was finished")
-            }
-            _ => "an interrupted bootstrap was finished".to_owned(),
-        });
-    }
-    for name in &log.surplus_segments {
-        notes.push(format!("log/{name} {SURPLUS_NOTE}; it was removed"));
-    }
-    for name in &log.unknown_files {
-        notes.push(format!("log/{name} isn't a file of the log and was left alone"));
-    }
-    for name in &snapshots.unknown_files {
-        notes.push(format!("snapshots/{name} isn't a snapshot and was left alone"));
-    }
-    notes.extend(selection.notes());
-    RecoveryReport {
-        clean_shutdown: hard_state.record.clean_shutdown,
-        segments_read: log.segments.len(),
-        entry_count: log.map.last().index.0 - log.map.base().index.0,
-        bytes_read: log.bytes_read,
-        snapshot: selection.loaded.as_ref().map(|loaded| loaded.id),
-        torn_tail: log.torn_tail.clone(),
-        is_log_full: false,
-        notes,
-    }
-}
-
 fn remove_temp_files<D: Disk>(
     disk: &D,
     layout: &DirectoryLayout,
@@ -458,7 +420,7 @@ pub(super) fn remove_temp_files_in<D: Disk>(
     directory: &Path,
 ) -> Result<(), StorageError> {
     let names = disk.list(directory).map_err(StorageError::disk("list", directory))?;
-    for name in names.iter().filter(|name| name.ends_with(TEMP_SUFFIX)) {
+    for name in names.iter().filter(|name| DirectoryLayout::is_temp_name(name)) {
         let path = directory.join(name);
         disk.remove(&path).map_err(StorageError::disk("remove", &path))?;
     }

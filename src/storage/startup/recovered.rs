@@ -8,7 +8,7 @@ use raft_model::{
 };
 
 use crate::log::open_segment::OpenSegment;
-use crate::metadata::hard_state::HardStateFile;
+use crate::metadata::hard_state::{HardStateFile, SharedHardState};
 use crate::metadata::identity::DirectoryIdentity;
 use crate::snapshot::PartialSnapshot;
 use crate::threads::shared::SharedStorage;
@@ -77,7 +77,9 @@ impl<D: Disk> RecoveredParts<D> {
         let (log_bytes, segment_count) = (map.total_bytes(), map.segments().len());
         drop(map);
         let partial = self.partial_snapshot.as_ref();
-        let file_worker = FileWorker::new(shared.clone(), self.snapshots.clone(), partial)?;
+        let hard_state = SharedHardState::new(self.hard_state);
+        let file_worker =
+            FileWorker::new(shared.clone(), hard_state.clone(), self.snapshots.clone(), partial)?;
         let initial_state = InitialState {
             hard_state: record.hard_state,
             base,
@@ -112,7 +114,7 @@ impl<D: Disk> RecoveredParts<D> {
             log_bytes,
             segment_count,
             report: self.report,
-            writer: LogWriter::new(shared, self.hard_state, self.open_segment),
+            writer: LogWriter::new(shared, hard_state, self.open_segment),
             file_worker,
         })
     }

@@ -2,6 +2,9 @@
 
 use raft_model::{Index, SnapshotId};
 
+use super::log_recovery::SURPLUS_NOTE;
+use super::{VerifiedDirectory, log_cluster};
+
 /// What recovery found and repaired, for the operator.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RecoveryReport {
@@ -22,7 +25,7 @@ pub struct RecoveryReport {
     pub notes: Vec<String>,
 }
 
-/// An incomplete write that a crash left at the end of the log. None of it was ever acknowledged.
+/// An incomplete write that a crash left at the end of the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TornTail {
     /// The name of the segment file.
@@ -33,4 +36,61 @@ pub struct TornTail {
     pub bytes: u64,
     /// The first and last entry of the torn block, if its header can be read.
     pub entries: Option<(Index, Index)>,
+}
+
+pub(super) fn build_report(verified: &VerifiedDirectory) -> RecoveryReport {
+    let VerifiedDirectory {
+        identity_file,
+        hard_state_file: hard_state,
+        log,
+        snapshots,
+        selection,
+        ..
+    } = verified;
+    let mut notes = Vec::new();
+    for (name, copies) in
+        [("identity", identity_file.valid_copies), ("hard state", hard_state.valid_copies)]
+    {
+        for (copy, is_valid) in copies.iter().enumerate() {
+            if !is_valid {
+                let number = copy + 1;
+                notes.push(format!("copy {number} of the {name} was bad and was rewritten"));
+            }
+        }
+    }
+    let snapshot_cluster =
+        selection.loaded.as_ref().map(|loaded| (loaded.head.cluster, loaded.head.epoch));
+    if let Some((cluster, epoch)) = log_cluster(log).or(snapshot_cluster)
+        && identity_file.identity.cluster != Some((cluster, epoch))
+    {
+        notes.push(match identity_file.identity.cluster {
+            Some((old_cluster, _)) if old_cluster == cluster => {
+                format!("an interrupted change to epoch {epoch} was finished")
+            }
+            _ => "an interrupted bootstrap was finished".to_owned(),
+        });
+    }
+    for name in &log.surplus_segments {
+        notes.push(format!("log/{name} {SURPLUS_NOTE}; it was removed"));
+    }
+    for name in &log.unknown_files {
+        notes.push(format!("log/{name} isn't a file of the log and was left alone"));
+    }
+    for name in &snapshots.unknown_files {
+        notes.push(format!("snapshots/{name} isn't a snapshot and was left alone"));
+    }
+    notes.extend(selection.notes());
+    notes.extend(verified.lost_commit.map(|lost| {
+        format!("the log has lost the committed entry {lost}, so the node votes only for a candidate that has it")
+    }));
+    RecoveryReport {
+        clean_shutdown: hard_state.record.clean_shutdown,
+        segments_read: log.segments.len(),
+        entry_count: log.map.last().index.0 - log.map.base().index.0,
+        bytes_read: log.bytes_read,
+        snapshot: selection.loaded.as_ref().map(|loaded| loaded.id),
+        torn_tail: log.torn_tail.clone(),
+        is_log_full: false,
+        notes,
+    }
 }

@@ -103,7 +103,9 @@ fn failed_sync_is_an_error() {
 #[test]
 fn commit_index_beyond_the_log_outlasts_the_provenance() {
     let disk = node_with_commands(9, 10).0.after_process_exit();
-    sync_commits(&disk, 50..51, 100);
+    let node = start_with(&disk, OpenOptions { sync: SyncMode::Deferred, ..options() }).unwrap();
+    node.writer.lineage_writer().perform(&commit_work(50, false)).unwrap();
+    drop(node);
     let disk = disk.after_process_exit();
     // A node replaces a commit that its log lacks, in every copy.
     let mut writer = start(&disk).unwrap().writer;
@@ -116,4 +118,36 @@ fn commit_index_beyond_the_log_outlasts_the_provenance() {
     drop((writer, lineage_writer));
     let stored = start(&disk.after_process_exit()).unwrap().stored_commit;
     assert_eq!(stored.index, Index(50));
+}
+
+#[test]
+fn any_copy_shows_that_synced_entries_are_lost() {
+    for needs_sync in [false, true] {
+        let (disk, node) = node_with_commands(9, 10);
+        node.writer.lineage_writer().perform(&commit_work(11, needs_sync)).unwrap();
+        let disk = disk.after_process_exit();
+        if needs_sync {
+            disk.corrupt(&lineage_path(), |bytes| bytes[..4096].fill(0));
+        }
+        let error = start(&disk).unwrap_err();
+        assert!(matches!(error, StorageError::LostWrites { .. }), "{error}");
+        assert_eq!(inspect(&disk).verify().unwrap().verdict, Integrity::Corrupt);
+    }
+}
+
+#[test]
+fn check_writes_a_damaged_file_again() {
+    for offset in [100, 32_768 + 100] {
+        let (disk, mut node) = node_with_commands(9, 10);
+        node.writer.lineage_writer().perform(&commit_work(7, true)).unwrap();
+        disk.corrupt(&lineage_path(), |bytes| bytes[offset] ^= 1);
+        for expected in [&["lineage"][..], &[]] {
+            while let FileReport::Scrubbed { is_finished: false, .. } =
+                node.file_worker.perform(FileWork::Scrub { budget: 4096 }).unwrap()
+            {}
+            let report = node.file_worker.perform(FileWork::CheckFiles).unwrap();
+            assert!(matches!(&report, FileReport::Checked(check) if check.rewritten == expected));
+        }
+        assert_eq!(stored_commit(&disk.after_power_loss(&mut || false)), 7);
+    }
 }

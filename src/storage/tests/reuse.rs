@@ -3,6 +3,8 @@
 
 use std::ops::ControlFlow;
 
+use raft_model::EntryRef;
+
 use super::faulty_disk::SECTOR_BYTES;
 use super::*;
 
@@ -80,14 +82,13 @@ impl Node<FaultyDisk> {
     }
 
     fn retired_count(&self) -> usize {
-        let files = self.disk.files_with_extension("tmp");
-        files.iter().filter(|path| path.to_str().unwrap().contains("retired")).count()
+        self.disk.files_with_extension("spare").len()
     }
 }
 
-/// Whether the header has format 2.
+/// Whether the header has format 3.
 fn is_reused(segment: &[u8]) -> bool {
-    segment[8] == 2
+    segment[8] == 3
 }
 
 /// Starts a node, checks that it has exactly the entries that `write_blocks` writes, and returns
@@ -114,7 +115,7 @@ fn assert_is_genuine(entry: &[u8]) {
 }
 
 /// Old bytes that a client's value could have left in the place of the block after `last`.
-fn imitations(last: u64) -> [Vec<u8>; 3] {
+fn imitations(last: u64) -> [Vec<u8>; 4] {
     let successors = || block_after(last, 1).iter().flat_map(encoded_entries).collect::<Vec<_>>();
     let with_byte = |offset: usize, byte: u8| {
         let mut entries = successors();
@@ -125,8 +126,15 @@ fn imitations(last: u64) -> [Vec<u8>; 3] {
         }
         entries.concat()
     };
-    // Another log time, a newer format, and a reserved byte that isn't zero.
-    [with_byte(35, 1), with_byte(8, 2), with_byte(9, 1)]
+    // Values that end in their own CRC-32 differ in this way: by a multiple of its polynomial.
+    let mut same_checksums = successors();
+    for entry in &mut same_checksums {
+        let polynomial = [0x41, 0x06, 0x71, 0xdb, 0x01];
+        entry[100..].iter_mut().zip(polynomial).for_each(|(byte, bits)| *byte ^= bits);
+        assert!(EntryRef::read(entry).is_ok());
+    }
+    // The others have another log time, a newer format, and a reserved byte that isn't zero.
+    [same_checksums.concat(), with_byte(35, 1), with_byte(8, 2), with_byte(9, 1)]
 }
 
 #[test]
@@ -361,7 +369,7 @@ fn retired_files_go_first_when_space_is_short() {
     let mut node = full_node();
     for _ in 0..3 {
         let report = node.storage.file_worker.perform(FileWork::MeasureSpace).unwrap();
-        let FileReport::Space(Some(space)) = report else { panic!("{report:?}") };
+        let FileReport::Space(Ok(space)) = report else { panic!("{report:?}") };
         assert_eq!(space.free_bytes, 3 * SEGMENT_BYTES);
     }
     assert_eq!(node.retired_count(), 2, "other programs get the space of one segment");

@@ -1,5 +1,5 @@
-//! The file thread's worker. It prepares spare segments, reads old entries, handles snapshots and
-//! compacts the log.
+//! The file thread's worker. It prepares spare segments, reads old entries, handles snapshots,
+//! compacts the log, and checks the files.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use raft_model::{Batch, Index, MAX_ENTRY_BYTES, SnapshotId};
 
+use super::file_check::FileChecker;
 use super::shared::SharedStorage;
 use crate::directory::space;
 use crate::disk::durable::remove_durably;
@@ -14,6 +15,7 @@ use crate::log::map::Extent;
 use crate::log::outline::OutlineWriter;
 use crate::log::reader::EntryReader;
 use crate::log::segment::SegmentHeader;
+use crate::metadata::hard_state::SharedHardState;
 use crate::snapshot::{PartialSnapshot, SnapshotWorker};
 use crate::{Disk, ErrorClass, FileReport, FileWork, StorageError};
 
@@ -33,16 +35,19 @@ pub struct FileWorker<D: Disk> {
     reader: EntryReader<D>,
     snapshots: SnapshotWorker<D>,
     outline_writer: OutlineWriter,
+    checker: FileChecker<D>,
 }
 
 impl<D: Disk> FileWorker<D> {
     pub(crate) fn new(
         shared: Arc<SharedStorage<D>>,
+        hard_state: SharedHardState<D>,
         retained: Vec<SnapshotId>,
         partial: Option<&PartialSnapshot>,
     ) -> Result<FileWorker<D>, StorageError> {
         let snapshots = SnapshotWorker::new(shared.clone(), retained, partial)?;
         Ok(FileWorker {
+            checker: FileChecker::new(&shared, hard_state)?,
             shared,
             reader: EntryReader::new(),
             snapshots,
@@ -69,7 +74,7 @@ impl<D: Disk> FileWorker<D> {
             FileWork::ReadEntries { request_id, first, last, max_bytes } => {
                 let result = self.read_entries(first, last, max_bytes.min(MAX_READ_BYTES));
                 if result.is_err() {
-                    self.outline_writer.disable(&self.shared);
+                    self.outline_writer.remove_all(&self.shared);
                 }
                 report_read(request_id, result, |data| match data {
                     Some(batch) => FileReport::Entries { request_id, batch },
@@ -100,9 +105,18 @@ impl<D: Disk> FileWorker<D> {
             FileWork::ContinueLoad { budget } => self.snapshots.continue_load(budget),
             FileWork::DropSnapshots { keep } => {
                 let base = self.shared.log_map().base();
-                self.snapshots.remove_all_except(&keep, base)
+                let report = self.snapshots.remove_all_except(&keep, base);
+                self.checker.on_snapshots_changed(&self.snapshots);
+                report
             }
             FileWork::MeasureSpace => self.measure_space(),
+            FileWork::CheckFiles => self.check_files(),
+            FileWork::Scrub { budget } => {
+                let (bytes, is_finished) =
+                    self.checker.scrub(&self.shared, &mut self.snapshots, budget);
+                Ok(FileReport::Scrubbed { bytes, is_finished })
+            }
+            FileWork::DiscardDamagedLog { through } => self.discard_damaged_log(through),
             FileWork::WriteOutline => {
                 Ok(FileReport::OutlineWritten { has_more: self.outline_writer.step(&self.shared) })
             }
@@ -116,10 +130,20 @@ impl<D: Disk> FileWorker<D> {
         }
     }
 
+    fn check_files(&mut self) -> Result<FileReport, StorageError> {
+        let check = self.checker.check(&self.shared, &mut self.snapshots)?;
+        self.checker.on_snapshots_changed(&self.snapshots);
+        if check.log_damage.is_some() {
+            // The next start must find the damage, if the node stops before it is repaired.
+            self.outline_writer.remove_all(&self.shared);
+        }
+        Ok(FileReport::Checked(Box::new(check)))
+    }
+
     fn measure_space(&self) -> Result<FileReport, StorageError> {
-        let space = space::measure(&self.shared).ok();
+        let space = space::measure(&self.shared);
         // Other programs need space too, and can't ask for it.
-        if let Some(space) = space {
+        if let Ok(space) = space {
             let margin_bytes = self.shared.max_segment_bytes();
             self.shared.remove_retired_above(space.free_bytes.saturating_sub(margin_bytes))?;
         }
@@ -151,7 +175,9 @@ impl<D: Disk> FileWorker<D> {
                 }
                 bytes.extend_from_slice(entry.bytes());
                 ControlFlow::Continue(())
-            })?;
+            });
+            let flow =
+                flow.inspect_err(|error| self.checker.on_read_error(header.ordinal, error))?;
             if flow.is_break() {
                 break;
             }
@@ -197,6 +223,28 @@ impl<D: Disk> FileWorker<D> {
         {
             return Ok(self.compaction_report(obsolete_count, true));
         }
+        let (count, has_more) =
+            self.remove_segments(through, retain_after, max_bytes, reuse_bytes)?;
+        Ok(self.compaction_report(obsolete_count + count, has_more))
+    }
+
+    /// Unlike a compaction, this makes do with one snapshot, and keeps nothing for lagging members.
+    fn discard_damaged_log(&mut self, through: Index) -> Result<FileReport, StorageError> {
+        let (count, has_more) = self.remove_segments(through, through, 0, 0)?;
+        Ok(self.compaction_report(count, has_more))
+    }
+
+    /// Removes one batch of segments. Returns how many, and whether more can be removed.
+    fn remove_segments(
+        &mut self,
+        through: Index,
+        retain_after: Index,
+        max_bytes: u64,
+        reuse_bytes: u64,
+    ) -> Result<(usize, bool), StorageError> {
+        // A snapshot may have been lost since the caller chose `through`.
+        let Some(newest) = self.snapshots.intact().next() else { return Ok((0, false)) };
+        let through = through.min(newest.last.index);
         let (headers, has_more) = {
             // Hold the lock throughout, because the log thread may replace the map at any time.
             let mut map = self.shared.log_map();
@@ -206,9 +254,12 @@ impl<D: Disk> FileWorker<D> {
         };
         for header in &headers {
             self.reader.close(header.ordinal);
+            // A damaged file may have bad sectors.
+            let reuse_bytes =
+                if self.checker.is_discarded(header.ordinal) { 0 } else { reuse_bytes };
             self.shared.retire(&self.shared.layout.log.join(header.file_name()), reuse_bytes)?;
         }
-        Ok(self.compaction_report(obsolete_count + headers.len(), has_more))
+        Ok((headers.len(), has_more))
     }
 
     /// Removes a batch of the segments that a log reset made obsolete, and returns how many. There

@@ -1,19 +1,20 @@
 //! The log thread's worker. It appends blocks of entries, persists the hard state and rotates
 //! segments. A new segment is made from a spare that the file thread has preallocated.
 
-use std::io;
 use std::sync::Arc;
+use std::{io, mem};
 
 use raft_model::{Batch, BootstrapEntry, HardState, LogId, WriteSeq};
 
 use super::shared::SharedStorage;
-use super::spares::SpareSegment;
+use super::spares::{SpareSegment, retry_if_deleted};
 use crate::log::block::BLOCK_HEADER_BYTES;
 use crate::log::open_segment::OpenSegment;
 use crate::log::segment::SegmentSpec;
-use crate::metadata::hard_state::{DurableFloor, HardStateFile};
+use crate::metadata::hard_state::{DurableFloor, HardStateRecord, SharedHardState};
 use crate::metadata::identity;
 use crate::quarantine::log_copy::copy_log;
+use crate::quarantine::record_lost_writes;
 use crate::{
     Disk, ErrorClass, LineageWriter, LogOutcome, LogReport, LogWork, MetadataUpdate,
     SegmentRotation, ShutdownRecord, StorageError, SyncMode,
@@ -23,7 +24,7 @@ use crate::{
 #[derive(Debug)]
 pub struct LogWriter<D: Disk> {
     shared: Arc<SharedStorage<D>>,
-    hard_state: HardStateFile<D>,
+    hard_state: SharedHardState<D>,
     segment: OpenSegment<D>,
     /// What to record with the clean shutdown, which saves two syncs.
     shutdown: Option<ShutdownRecord>,
@@ -34,7 +35,7 @@ pub struct LogWriter<D: Disk> {
 impl<D: Disk> LogWriter<D> {
     pub(crate) fn new(
         shared: Arc<SharedStorage<D>>,
-        hard_state: HardStateFile<D>,
+        hard_state: SharedHardState<D>,
         segment: OpenSegment<D>,
     ) -> LogWriter<D> {
         LogWriter { shared, hard_state, segment, shutdown: None, is_closed: false }
@@ -75,9 +76,7 @@ impl<D: Disk> LogWriter<D> {
             LogWork::Reset { seq, hard_state, base } => self.reset(seq, hard_state, base),
             LogWork::Rebootstrap { bootstrap } => self.rebootstrap(&bootstrap),
             LogWork::Stop => self.stop(),
-            LogWork::SaveMetadata(update) => {
-                self.save_metadata(update).map(|()| LogOutcome::MetadataSaved)
-            }
+            LogWork::SaveMetadata(update) => self.save_metadata(update),
         };
         match outcome {
             Ok(outcome) => {
@@ -149,22 +148,23 @@ impl<D: Disk> LogWriter<D> {
 
     /// Saves term and vote. A vote needs no space, so a full disk doesn't delay it.
     fn save_hard_state(&mut self, hard_state: Option<HardState>) -> Result<(), StorageError> {
+        let mut file = self.hard_state.lock();
         match hard_state {
-            Some(hard_state) if hard_state != self.hard_state.record().hard_state => {
-                self.hard_state.update(|record| record.hard_state = hard_state)
+            Some(hard_state) if hard_state != file.record().hard_state => {
+                file.update(|record| record.hard_state = hard_state)
             }
             _ => Ok(()),
         }
     }
 
     fn assert_valid_write(&self, hard_state: Option<HardState>, prev: LogId, batches: &[Batch]) {
+        let current = self.hard_state.lock().record().hard_state;
         let map = self.shared.log_map();
         assert!(
             map.contains(prev),
             "the preceding entry {prev} isn't in the log, which ends at {}",
             map.last()
         );
-        let current = self.hard_state.record().hard_state;
         let term = hard_state.unwrap_or(current).term;
         assert!(term >= current.term, "term {term} after {}", current.term);
         if let Some(updated) = hard_state
@@ -188,6 +188,11 @@ impl<D: Disk> LogWriter<D> {
         if self.segment.has_space_for(bytes) {
             return Ok(SegmentRotation::None);
         }
+        retry_if_deleted(|| self.rotate(bytes))
+    }
+
+    /// Starts a segment in which a block with this many bytes of entries fits.
+    fn rotate(&mut self, bytes: u64) -> Result<SegmentRotation, StorageError> {
         let block_bytes = BLOCK_HEADER_BYTES as u64 + bytes;
         let (spare, rotation) = match self.shared.take_spare(block_bytes)? {
             Some(spare) => (spare, SegmentRotation::WithSpare),
@@ -203,20 +208,26 @@ impl<D: Disk> LogWriter<D> {
         Ok(rotation)
     }
 
-    /// Returns a spare for a log reset whose first block has `bytes` bytes. It may use the
-    /// `MinFreeSpace` reserve, because removing the obsolete segments frees more.
-    fn spare_for_reset(
-        &self,
-        bytes: u64,
-    ) -> Result<(SpareSegment<D>, SegmentRotation), StorageError> {
-        match self.shared.take_spare(bytes)? {
-            Some(spare) => Ok((spare, SegmentRotation::WithSpare)),
-            None => {
-                let bytes = self.shared.segment_bytes_for(bytes);
-                self.shared.make_room(&self.shared.layout.log, bytes)?;
-                Ok((self.shared.create_spare(bytes)?, SegmentRotation::WithoutSpare))
-            }
-        }
+    /// Starts a new log after `base`. Its segment may use the `MinFreeSpace` reserve, because
+    /// removing the obsolete segments frees more.
+    fn start_new_log(
+        &mut self,
+        base: LogId,
+        bootstrap: Option<&BootstrapEntry>,
+    ) -> Result<SegmentRotation, StorageError> {
+        let bytes = bootstrap.map_or(0, |entry| BLOCK_HEADER_BYTES + entry.batch().bytes_len());
+        retry_if_deleted(|| {
+            let shared = &self.shared;
+            let (spare, rotation) = match shared.take_spare(bytes as u64)? {
+                Some(spare) => (spare, SegmentRotation::WithSpare),
+                None => {
+                    let bytes = shared.segment_bytes_for(bytes as u64);
+                    shared.make_room(&shared.layout.log, bytes)?;
+                    (shared.create_spare(bytes)?, SegmentRotation::WithoutSpare)
+                }
+            };
+            self.start_segment(spare, base, true, bootstrap).map(|()| rotation)
+        })
     }
 
     /// Switches to a new segment. Before any further block is written, the [`DurableFloor`] in the
@@ -228,15 +239,15 @@ impl<D: Disk> LogWriter<D> {
         is_reset: bool,
         bootstrap: Option<&BootstrapEntry>,
     ) -> Result<(), StorageError> {
-        let record = self.hard_state.record();
+        let HardStateRecord { identity, boot, .. } = *self.hard_state.lock().record();
         let ordinal = self.segment.header.ordinal + 1;
-        let identity =
-            bootstrap.map_or(record.identity, |entry| record.identity.with_bootstrap(entry));
-        let spec = SegmentSpec { identity, ordinal, prev, reset: is_reset, boot: record.boot };
+        let identity = bootstrap.map_or(identity, |entry| identity.with_bootstrap(entry));
+        let spec = SegmentSpec { identity, ordinal, prev, reset: is_reset, boot };
         let batch = bootstrap.map(BootstrapEntry::batch);
-        self.segment = OpenSegment::create(&self.shared, spare, spec, batch)?;
+        let segment = OpenSegment::create(&self.shared, spare, spec, batch)?;
+        mem::replace(&mut self.segment, segment).advance_modification_time(&self.shared);
         let floor = DurableFloor { ordinal, offset: self.segment.end() };
-        self.hard_state.update(|record| {
+        self.hard_state.lock().update(|record| {
             record.floor = floor;
             record.identity = identity;
         })
@@ -265,10 +276,9 @@ impl<D: Disk> LogWriter<D> {
         base: LogId,
     ) -> Result<LogOutcome, StorageError> {
         self.save_hard_state(hard_state)?;
-        let term = self.hard_state.record().hard_state.term;
+        let term = self.hard_state.lock().record().hard_state.term;
         assert!(base.term <= term, "{base} in term {term}");
-        let (spare, rotation) = self.spare_for_reset(0)?;
-        self.start_segment(spare, base, true, None)?;
+        let rotation = self.start_new_log(base, None)?;
         Ok(LogOutcome::Written { seq, bytes: 0, rotation })
     }
 
@@ -284,49 +294,64 @@ impl<D: Disk> LogWriter<D> {
                 "a log up to {last} with {term_count} terms can't be bootstrapped again"
             );
         }
-        let block_bytes = BLOCK_HEADER_BYTES + bootstrap.batch().bytes_len();
-        let (spare, _) = self.spare_for_reset(block_bytes as u64)?;
-        self.start_segment(spare, LogId::ORIGIN, true, Some(bootstrap))?;
-        let identity = self.hard_state.record().identity;
-        identity::write(&self.shared.disk, &self.shared.layout, &identity)?;
+        self.start_new_log(LogId::ORIGIN, Some(bootstrap))?;
+        // The lock keeps the file thread from writing the identity at the same time.
+        let hard_state = self.hard_state.lock();
+        identity::write(&self.shared.disk, &self.shared.layout, &hard_state.record().identity)?;
         Ok(LogOutcome::Rebootstrapped)
     }
 
-    fn save_metadata(&mut self, update: MetadataUpdate) -> Result<(), StorageError> {
+    fn save_metadata(&mut self, update: MetadataUpdate) -> Result<LogOutcome, StorageError> {
+        let SharedStorage { disk, layout, .. } = &*self.shared;
+        // Metadata isn't retried. For a copy, only the snapshot that needs it could free space.
+        let fail_without_space = |action| {
+            move |error: StorageError| match error.class() {
+                ErrorClass::NoSpace => {
+                    StorageError::disk(action, &layout.quarantine)(io::Error::other(error))
+                }
+                _ => error,
+            }
+        };
         match update {
             MetadataUpdate::Quarantine(reason) => {
-                self.hard_state.update(|record| record.pending_quarantine = Some(reason))
+                self.hard_state.lock().update(|record| record.pending_quarantine = Some(reason))?;
             }
             MetadataUpdate::Provenance(provenance) => {
-                self.hard_state.update(|record| record.provenance = provenance)
+                self.hard_state.lock().update(|record| record.provenance = provenance)?;
             }
-            MetadataUpdate::CopyLog(committed) => self.copy_log(committed),
+            MetadataUpdate::CopyLog(committed) => {
+                let record = self.hard_state.lock().record().clone();
+                copy_log(disk, layout, &record, committed)
+                    .map_err(fail_without_space("copy the log to"))?;
+            }
+            MetadataUpdate::LostWrites(committed) => record_lost_writes(disk, layout, committed)
+                .map_err(fail_without_space("record lost writes in"))?,
             MetadataUpdate::Boot(boot) => {
-                self.hard_state.update(|record| record.boot = record.boot.max(boot))
+                self.hard_state.lock().update(|record| record.boot = record.boot.max(boot))?;
             }
-            MetadataUpdate::Shutdown(shutdown) => {
-                self.shutdown = Some(shutdown);
-                Ok(())
-            }
+            MetadataUpdate::Shutdown(shutdown) => self.shutdown = Some(shutdown),
+            MetadataUpdate::CloseSegment(ordinal) => return self.close_segment(ordinal),
         }
+        Ok(LogOutcome::MetadataSaved)
     }
 
-    fn copy_log(&self, committed: LogId) -> Result<(), StorageError> {
-        let SharedStorage { disk, layout, .. } = &*self.shared;
-        copy_log(disk, layout, self.hard_state.record(), committed).map_err(|error| {
-            if error.class() != ErrorClass::NoSpace {
-                return error;
-            }
-            // Waiting wouldn't help: only the snapshot that needs this copy could free space.
-            StorageError::disk("copy the log to", &layout.quarantine)(io::Error::other(error))
-        })
+    fn close_segment(&mut self, ordinal: u64) -> Result<LogOutcome, StorageError> {
+        if self.segment.header.ordinal != ordinal {
+            return Ok(LogOutcome::MetadataSaved);
+        }
+        match retry_if_deleted(|| self.rotate(0)) {
+            Ok(_) => Ok(LogOutcome::SegmentClosed),
+            // The next check of the files asks again.
+            Err(error) if error.class() == ErrorClass::NoSpace => Ok(LogOutcome::MetadataSaved),
+            Err(error) => Err(error),
+        }
     }
 
     fn stop(&mut self) -> Result<LogOutcome, StorageError> {
         self.write_mark()?;
         let floor =
             DurableFloor { ordinal: self.segment.header.ordinal, offset: self.segment.end() };
-        self.hard_state.update(|record| {
+        self.hard_state.lock().update(|record| {
             record.floor = floor;
             record.clean_shutdown = true;
             let Some(ShutdownRecord { term, committed, log_time }) = self.shutdown else { return };
@@ -337,6 +362,10 @@ impl<D: Disk> LogWriter<D> {
                 record.provenance.record_commit(committed, Some(term));
             }
         })?;
+        self.segment.advance_modification_time(&self.shared);
+        for path in [&self.shared.layout.hard_state, &self.shared.layout.lineage] {
+            let _ = self.shared.disk.advance_modification_time(path);
+        }
         self.is_closed = true;
         Ok(LogOutcome::Stopped)
     }
@@ -347,6 +376,7 @@ fn entry_bytes(outcome: &LogOutcome) -> u64 {
         LogOutcome::Written { bytes, .. } => *bytes,
         LogOutcome::Marked
         | LogOutcome::MetadataSaved
+        | LogOutcome::SegmentClosed
         | LogOutcome::Rebootstrapped
         | LogOutcome::Stopped => 0,
     }

@@ -10,10 +10,11 @@ use std::sync::{Mutex, MutexGuard};
 
 use super::shared::SharedStorage;
 use super::spares::SpareSegment;
-use crate::directory::layout::{RETIRED_PREFIX, SPARE_PREFIX};
+use crate::directory::layout::{RETIRED_NAME, SPARE_NAME};
 use crate::disk::durable::{remove_durably, sync_parent};
+use crate::disk::ignore_not_found;
 use crate::log::segment::FIRST_BLOCK_OFFSET;
-use crate::{AccessMode, Disk, DiskFile, IoCause, StorageError};
+use crate::{AccessMode, Disk, DiskFile, FileStatus, IoCause, StorageError};
 
 /// Oldest first, which gives a program that is copying a file the most time before it changes.
 #[derive(Debug, Default)]
@@ -40,14 +41,14 @@ impl<D: Disk> SharedStorage<D> {
         let room_bytes = max_bytes.saturating_sub(self.retired_bytes());
         // Smaller files would make rotations more frequent for ever.
         let sizes = self.next_segment_bytes() / 2..=self.max_segment_bytes().min(room_bytes);
-        let capacity = if sizes.is_empty() { 0 } else { self.reusable_bytes(segment)? };
+        let capacity = if sizes.is_empty() { 0 } else { self.reusable_bytes(segment).unwrap_or(0) };
         if capacity <= FIRST_BLOCK_OFFSET || !sizes.contains(&capacity) {
             return remove_durably(&self.disk, segment);
         }
-        let path = self.new_temp_path(RETIRED_PREFIX);
+        let path = self.new_temp_path(RETIRED_NAME);
         match self.disk.rename(segment, &path) {
             // A full disk may have no room for the new name.
-            Err(error) if IoCause::of(&error) == IoCause::NoSpace => {
+            Err(error) if matches!(IoCause::of(&error), IoCause::NoSpace | IoCause::NotFound) => {
                 return remove_durably(&self.disk, segment);
             }
             result => result.map_err(StorageError::disk("rename", segment))?,
@@ -60,10 +61,9 @@ impl<D: Disk> SharedStorage<D> {
 
     /// The usable length of a segment's file, which startup may have trimmed. It is 0 if the file
     /// must not be overwritten.
-    fn reusable_bytes(&self, path: &Path) -> Result<u64, StorageError> {
-        let file = self.disk.open(path, AccessMode::Read);
-        let length = file.and_then(|file| if file.is_reusable()? { file.length() } else { Ok(0) });
-        let length = length.map_err(StorageError::disk("read the length of", path))?;
+    fn reusable_bytes(&self, path: &Path) -> io::Result<u64> {
+        let file = self.disk.open(path, AccessMode::Read)?;
+        let length = if file.is_reusable()? { file.length()? } else { 0 };
         Ok(length / FIRST_BLOCK_OFFSET * FIRST_BLOCK_OFFSET)
     }
 
@@ -81,53 +81,43 @@ impl<D: Disk> SharedStorage<D> {
             return Ok(None);
         };
         drop(retired);
-        let path = self.new_temp_path(SPARE_PREFIX);
-        match self.map_as_spare(&old_path, &path, capacity) {
-            Ok(Some(region)) => {
-                let written_end = capacity;
-                return Ok(Some(SpareSegment {
-                    path,
-                    region,
-                    capacity,
-                    is_reused: true,
-                    written_end,
-                }));
+        match self.map_as_spare(&old_path, capacity) {
+            Ok(Some(spare)) => return Ok(Some(spare)),
+            Err(error) if matches!(IoCause::of(&error), IoCause::Device | IoCause::Unknown) => {
+                return Err(StorageError::disk("reuse", &old_path)(error));
             }
-            Ok(None) => {}
-            Err(error)
-                if matches!(IoCause::of(&error), IoCause::NoSpace | IoCause::Unsupported) => {}
-            Err(error) => return Err(StorageError::disk("reuse", &old_path)(error)),
+            Ok(None) | Err(_) => {}
         }
         remove_durably(&self.disk, &old_path).map(|()| None)
     }
 
-    /// Maps and renames a retired file, unless it must not be overwritten.
-    fn map_as_spare(
-        &self,
-        old_path: &Path,
-        path: &Path,
-        capacity: u64,
-    ) -> io::Result<Option<<D::File as DiskFile>::Region>> {
+    /// Maps and renames a retired file, unless it must not be overwritten, or was truncated.
+    fn map_as_spare(&self, old_path: &Path, capacity: u64) -> io::Result<Option<SpareSegment<D>>> {
         let file = self.disk.open(old_path, AccessMode::Write)?;
+        let FileStatus { bytes, inode } = self.disk.status(old_path)?;
         // Only this check counts, because the segment's name is gone, and nobody else can find it.
-        if !file.is_reusable()? {
+        if bytes < capacity || !file.is_reusable()? {
             return Ok(None);
         }
         let region = file.map_for_reuse(capacity as usize, self.maps_all_appends)?;
-        self.disk.rename(old_path, path)?;
-        Ok(Some(region))
+        let path = self.new_temp_path(SPARE_NAME);
+        self.disk.rename(old_path, &path)?;
+        let written_end = capacity;
+        Ok(Some(SpareSegment { path, inode, region, capacity, is_reused: true, written_end }))
+    }
+
+    /// Forgets the retired files that were deleted, so that their space doesn't count twice.
+    pub(crate) fn forget_deleted_retired(&self) {
+        let mut paths = Vec::from_iter(self.retired().iter().map(|file| file.path.clone()));
+        paths.retain(|path| matches!(ignore_not_found(self.disk.status(path)), Ok(None)));
+        self.retired().retain(|file| !paths.contains(&file.path));
     }
 
     /// Removes as many retired files as `directory` lacks for `bytes` and the `MinFreeSpace`
     /// reserve.
     pub(crate) fn make_room(&self, directory: &Path, bytes: u64) -> Result<(), StorageError> {
-        let retired_bytes = self.retired_bytes();
-        if retired_bytes == 0 {
-            return Ok(());
-        }
         let needed_bytes = bytes.saturating_add(self.min_free_bytes);
-        let missing_bytes = needed_bytes.saturating_sub(self.free_bytes(directory)?);
-        while self.remove_retired_above(retired_bytes.saturating_sub(missing_bytes))? {}
+        while self.free_bytes(directory)? < needed_bytes && self.remove_retired_above(0)? {}
         Ok(())
     }
 
@@ -137,6 +127,12 @@ impl<D: Disk> SharedStorage<D> {
         let Some(file) = is_above.then(|| self.retired().pop_front()).flatten() else {
             return Ok(false);
         };
+        // XFS frees the blocks of a removed file in the background, but those of a truncated one
+        // at once. If this fails, the space only comes later.
+        let _ = self
+            .disk
+            .open(&file.path, AccessMode::Write)
+            .and_then(|file| if file.is_reusable()? { file.cut(0) } else { Ok(()) });
         remove_durably(&self.disk, &file.path).map(|()| true)
     }
 }

@@ -9,11 +9,13 @@ use raft_model::{ClusterId, Epoch};
 
 use super::retired::RetiredFiles;
 use super::spares::SparePool;
-use crate::directory::layout::{DirectoryLayout, TEMP_SUFFIX};
+use crate::directory::layout::{DirectoryLayout, NumberedName};
 use crate::directory::space::segment_bytes_for_log;
+use crate::disk::ignore_not_found;
 use crate::log::map::LogMap;
 use crate::metadata::identity::DirectoryIdentity;
-use crate::{Disk, StorageError, SyncMode};
+use crate::metadata::lineage::LineageFile;
+use crate::{Disk, Inode, StorageError, SyncMode};
 
 /// State shared by the log writer, the file worker and the lineage writer. The directory stays
 /// locked until all are dropped.
@@ -35,6 +37,9 @@ pub(crate) struct SharedStorage<D: Disk> {
     pub(super) spares: SparePool<D>,
     pub(super) retired: RetiredFiles,
     obsolete_segments: Mutex<Vec<PathBuf>>,
+    /// The ordinal of the newest segment that this process has created, and the file that it writes.
+    open_file: Mutex<Option<(u64, Inode)>>,
+    pub(crate) lineage: Mutex<LineageFile<D>>,
     next_file_id: AtomicU64,
     _lock: D::Lock,
 }
@@ -67,6 +72,8 @@ impl<D: Disk> SharedStorage<D> {
             spares: SparePool::new(),
             retired: RetiredFiles::default(),
             obsolete_segments: Mutex::new(Vec::new()),
+            open_file: Mutex::new(None),
+            lineage: Mutex::new(LineageFile::default()),
             next_file_id: AtomicU64::new(1),
             _lock: parts.lock,
         }
@@ -90,18 +97,33 @@ impl<D: Disk> SharedStorage<D> {
         self.obsolete_segments.lock().expect("the obsolete segments lock isn't poisoned")
     }
 
+    pub(crate) fn open_file(&self) -> MutexGuard<'_, Option<(u64, Inode)>> {
+        self.open_file.lock().expect("the open file lock isn't poisoned")
+    }
+
     /// Returns an unused name for a temporary file in the log's directory.
-    pub(super) fn new_temp_path(&self, prefix: &str) -> PathBuf {
+    pub(super) fn new_temp_path(&self, (prefix, suffix): NumberedName) -> PathBuf {
         let id = self.next_file_id.fetch_add(1, Ordering::Relaxed);
-        self.layout.log.join(format!("{prefix}{id}{TEMP_SUFFIX}"))
+        self.layout.log.join(format!("{prefix}{id}{suffix}"))
     }
 
-    pub(super) fn remove(&self, path: &Path) -> Result<(), StorageError> {
-        self.disk.remove(path).map_err(StorageError::disk("remove", path))
+    /// Removes a file, unless it is gone already.
+    pub(crate) fn remove(&self, path: &Path) -> Result<(), StorageError> {
+        ignore_not_found(self.disk.remove(path)).map_err(StorageError::disk("remove", path))?;
+        Ok(())
     }
 
-    pub(super) fn free_bytes(&self, directory: &Path) -> Result<u64, StorageError> {
-        let result = self.disk.free_bytes(directory);
+    /// The free space in `log/` or `snapshots/`. If that directory was deleted, creates it again,
+    /// but never the data directory itself.
+    pub(crate) fn free_bytes(&self, directory: &Path) -> Result<u64, StorageError> {
+        let mut result = self.disk.free_bytes(directory);
+        if result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+            && self.disk.status(&self.layout.hard_state).is_ok()
+        {
+            let created = self.disk.create_directory(directory);
+            created.map_err(StorageError::disk_or_no_space("create", directory, 0))?;
+            result = self.disk.free_bytes(directory);
+        }
         result.map_err(StorageError::disk("check the free space in", directory))
     }
 

@@ -10,12 +10,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
 use super::shared::SharedStorage;
-use crate::directory::layout::SPARE_PREFIX;
+use crate::directory::layout::SPARE_NAME;
 use crate::directory::space::segment_bytes_for_log;
 use crate::log::segment::FIRST_BLOCK_OFFSET;
-use crate::{AccessMode, Disk, DiskFile, IoCause, MappedRegion, StorageError, SyncMode};
+use crate::{AccessMode, Disk, DiskFile, Inode, IoCause, MappedRegion, StorageError, SyncMode};
 
 const SPARE_COUNT: usize = 2;
+
+/// How often a segment is made anew, while another program keeps deleting its file.
+const MAX_ATTEMPTS: usize = 16;
 
 /// New spares aren't filled while the log writes blocks of at least this mean size. Filling couldn't
 /// keep up with such a load, and would take bandwidth from it.
@@ -32,6 +35,8 @@ pub(super) struct SparePool<D: Disk> {
 #[derive(Debug)]
 pub(crate) struct SpareSegment<D: Disk> {
     pub(crate) path: PathBuf,
+    /// The file that is mapped. Another program may delete or replace the one at `path`.
+    pub(crate) inode: Inode,
     pub(crate) region: <D::File as DiskFile>::Region,
     pub(crate) capacity: u64,
     pub(crate) is_reused: bool,
@@ -81,7 +86,7 @@ impl<D: Disk> SpareSegment<D> {
 
 impl<D: Disk> SharedStorage<D> {
     /// Whether [`SharedStorage::prepare_spares`] has anything to do.
-    pub(super) fn needs_spares(&self) -> bool {
+    pub(crate) fn needs_spares(&self) -> bool {
         let ready = self.spares.ready();
         ready.len() < SPARE_COUNT
             || (self.should_fill() && ready.iter().any(SpareSegment::has_unwritten_space))
@@ -96,7 +101,7 @@ impl<D: Disk> SharedStorage<D> {
         let mut ready = self.spares.ready();
         if ready.len() < SPARE_COUNT {
             drop(ready);
-            let spare = self.reuse_or_create_spare(0)?;
+            let spare = retry_if_deleted(|| self.reuse_or_create_spare(0))?;
             self.spares.ready().push_back(spare);
             return Ok(());
         }
@@ -115,6 +120,7 @@ impl<D: Disk> SharedStorage<D> {
     /// Takes a spare that can hold a block of `bytes`. If there is none, removes the spares that
     /// were created when the log was smaller, so that larger ones can replace them.
     pub(super) fn take_spare(&self, bytes: u64) -> Result<Option<SpareSegment<D>>, StorageError> {
+        self.drop_lost_spares()?;
         let mut ready = self.spares.ready();
         let fits = |spare: &SpareSegment<D>| spare.capacity >= min_segment_bytes(bytes);
         if let Some(position) = ready.iter().position(fits) {
@@ -126,6 +132,25 @@ impl<D: Disk> SharedStorage<D> {
             self.remove(&undersized.path)?;
         }
         Ok(None)
+    }
+
+    /// Removes the spares whose files were deleted, replaced or truncated.
+    pub(crate) fn drop_lost_spares(&self) -> Result<(), StorageError> {
+        // The other thread must not wait for this one's I/O.
+        let describe = |spare: &SpareSegment<D>| (spare.path.clone(), spare.inode, spare.capacity);
+        let spares = Vec::from_iter(self.spares.ready().iter().map(describe));
+        for (path, inode, capacity) in spares {
+            let status = self.disk.status(&path);
+            if status.is_ok_and(|status| status.inode == inode && status.bytes >= capacity) {
+                continue;
+            }
+            let mut ready = self.spares.ready();
+            let position = ready.iter().position(|spare| spare.path == path);
+            let lost = position.and_then(|position| ready.remove(position));
+            drop(ready);
+            lost.map_or(Ok(()), |spare| self.remove(&spare.path))?;
+        }
+        Ok(())
     }
 
     /// Returns a spare that can hold a block of `bytes`, and that leaves the `MinFreeSpace` reserve
@@ -155,9 +180,10 @@ impl<D: Disk> SharedStorage<D> {
 
     /// Creates, preallocates and maps a segment file of `capacity` bytes.
     pub(crate) fn create_spare(&self, capacity: u64) -> Result<SpareSegment<D>, StorageError> {
-        let path = self.new_temp_path(SPARE_PREFIX);
+        let path = self.new_temp_path(SPARE_NAME);
         let map_error = || StorageError::disk_or_no_space("reserve space for", &path, capacity);
         let file = self.disk.open(&path, AccessMode::Create).map_err(map_error())?;
+        let inode = self.disk.status(&path).map_err(StorageError::disk("find", &path))?.inode;
         if let Err(source) = file.allocate(capacity) {
             drop(file);
             self.remove(&path)?;
@@ -165,13 +191,26 @@ impl<D: Disk> SharedStorage<D> {
         }
         file.sync().map_err(StorageError::disk("sync", &path))?;
         let region = file.map(capacity as usize).map_err(StorageError::disk("map", &path))?;
-        Ok(SpareSegment { path, region, capacity, is_reused: false, written_end: 0 })
+        Ok(SpareSegment { path, inode, region, capacity, is_reused: false, written_end: 0 })
     }
 
     /// The length of the next segment if it starts with a block of `bytes`.
     pub(crate) fn segment_bytes_for(&self, bytes: u64) -> u64 {
         self.next_segment_bytes().max(min_segment_bytes(bytes))
     }
+}
+
+/// Runs `attempt` again if another program has deleted the file that it was working on.
+pub(super) fn retry_if_deleted<T>(
+    mut attempt: impl FnMut() -> Result<T, StorageError>,
+) -> Result<T, StorageError> {
+    for _ in 1..MAX_ATTEMPTS {
+        match attempt() {
+            Err(error) if error.is_not_found() => {}
+            result => return result,
+        }
+    }
+    attempt()
 }
 
 /// The minimum length of a segment with a block of `bytes`.

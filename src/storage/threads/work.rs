@@ -11,8 +11,8 @@ use raft_model::{
 };
 
 use crate::{
-    DiskSpace, QuarantineReason, SnapshotFileError, SnapshotHeader, SnapshotSink, SnapshotSource,
-    StorageError,
+    DiskSpace, FileCheck, QuarantineReason, SnapshotFileError, SnapshotHeader, SnapshotSink,
+    SnapshotSource, StorageError,
 };
 
 /// Work for [`LogWriter::perform`](crate::LogWriter::perform).
@@ -48,8 +48,8 @@ pub enum LogWork {
     Rebootstrap { bootstrap: BootstrapEntry },
     /// Sync everything and record a clean shutdown.
     Stop,
-    /// Persist metadata for the next startup. Only [`MetadataUpdate::CopyLog`] needs space, and
-    /// fails fatally without it.
+    /// Persist metadata for the next startup. It never fails with
+    /// [`NoSpace`](crate::ErrorClass::NoSpace).
     SaveMetadata(MetadataUpdate),
 }
 
@@ -64,6 +64,10 @@ pub enum MetadataUpdate {
     /// A leader that may lack this committed entry is about to replace the log, so the log is copied
     /// to `set-aside/`.
     CopyLog(LogId),
+    /// The cluster has gone on without this committed entry, which is noted in `set-aside/`.
+    LostWrites(LogId),
+    /// Start a new segment if the open one has this ordinal, and there is space.
+    CloseSegment(u64),
     /// The node has raised its boot count above that of another copy of its directory.
     Boot(Boot),
     /// [`LogWork::Stop`] makes this durable.
@@ -110,6 +114,8 @@ pub enum LogOutcome {
     Marked,
     /// A [`MetadataUpdate`] was saved.
     MetadataSaved,
+    /// [`MetadataUpdate::CloseSegment`] has started a new segment.
+    SegmentClosed,
     /// The bootstrap entry was replaced.
     Rebootstrapped,
     /// Everything is durable, and the hard state records a clean shutdown. The log thread can exit.
@@ -226,6 +232,19 @@ pub enum FileWork {
     },
     /// Measure the available disk space. If it is short, remove a file that is kept for reuse.
     MeasureSpace,
+    /// Look for files that were deleted, replaced or truncated, and write the small ones again.
+    CheckFiles,
+    /// Read the next part of the files from the device, to find damage. [`FileWork::CheckFiles`]
+    /// reports what it has found.
+    Scrub {
+        /// The approximate number of bytes to read.
+        budget: u64,
+    },
+    /// Take the next step in removing the log up to and including its last damaged segment.
+    DiscardDamagedLog {
+        /// The last entry that may be removed. The newest snapshot must cover it.
+        through: Index,
+    },
     /// Write the outline of a sealed segment, so that startup can skip reading the segment.
     WriteOutline,
     /// Drop this value. It may be large, and freeing its memory takes time.
@@ -261,6 +280,8 @@ pub enum FileReport {
     },
     /// There is no space for the snapshot. The unfinished file was removed.
     NoSpaceForSnapshot(StorageError),
+    /// The unfinished file was deleted or damaged, so the snapshot must start over.
+    SnapshotInterrupted(StorageError),
     /// The snapshot is durable, was read back and verified, and can be used from now on.
     SnapshotSaved { snapshot: SnapshotId },
     /// A chunk, verified.
@@ -313,9 +334,12 @@ pub enum FileReport {
         base: LogId,
         log_bytes: u64,
     },
-    /// The available disk space, or `None` if it couldn't be measured, for example because the log
-    /// thread renamed a file concurrently.
-    Space(Option<DiskSpace>),
+    /// The available disk space. Measuring fails now and then, because the log thread renames files.
+    Space(Result<DiskSpace, StorageError>),
+    /// What is wrong with the files now.
+    Checked(Box<FileCheck>),
+    /// The scrub has read `bytes`. With `is_finished`, its next step begins another pass.
+    Scrubbed { bytes: u64, is_finished: bool },
     /// An outline was written, if one was needed. With `has_more`, other segments may need one too.
     OutlineWritten { has_more: bool },
     /// The value was dropped.

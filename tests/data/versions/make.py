@@ -237,7 +237,7 @@ def kill_during_write(node, before):
 def keep_reused():
     """Keep a log whose last segment overwrites a compacted one, and has a torn write."""
     node = start_node()
-    while max((WORK / "data" / "1" / "log").glob("*.seg")).read_bytes()[8] != 2:
+    while max((WORK / "data" / "1" / "log").glob("*.seg")).read_bytes()[8] == 1:
         for _ in range(4):
             ctl("put", "large", "-", input="old bytes " * 100_000)
         ctl("put", "large", "small again")

@@ -445,7 +445,7 @@ impl Cluster {
                 FileWork::StartSnapshot { .. } if no_snapshot_space => {
                     FileReport::NoSpaceForSnapshot(no_space_error())
                 }
-                FileWork::MeasureSpace if space.is_some() => FileReport::Space(space),
+                FileWork::MeasureSpace if space.is_some() => FileReport::Space(Ok(space.unwrap())),
                 FileWork::ReadEntries { request_id, .. } if compacted_reads > 0 => {
                     compacted_reads -= 1;
                     FileReport::EntriesUnavailable { request_id }

@@ -1,14 +1,14 @@
 //! Tests running nodes that find their log corrupt or unreadable.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use raft_server::driver::{DownloadKind, FatalError, NodeEvent};
 use raft_storage::{AccessMode, Disk, DiskFile};
-use raft_wire::{Consistency, LogRequest, ReplyBody, RequestBody};
+use raft_wire::{Consistency, LogRequest, ReplyBody, RequestBody, StorageKind};
 
 use super::cluster::{Cluster, ClusterSpec};
 use super::cluster_with_lagging_follower;
+use super::snapshots::install_count;
 
 impl Cluster {
     /// The first segment of a node's log.
@@ -38,8 +38,12 @@ impl Cluster {
 /// A follower lags so far behind that the leader has to read entries from its disk for it. Returns
 /// the leader, that follower and the third node.
 fn cluster_needing_disk_reads() -> (Cluster, u16, u16, u16) {
-    let spec =
-        ClusterSpec { max_cache_bytes: 4 << 10, segment_bytes: 16 << 10, ..ClusterSpec::default() };
+    let spec = ClusterSpec {
+        max_cache_bytes: 4 << 10,
+        segment_bytes: 16 << 10,
+        storage: StorageKind::Synced,
+        ..ClusterSpec::default()
+    };
     let (cluster, leader, lagging) = cluster_with_lagging_follower(spec);
     (cluster, leader, lagging, 6 - leader - lagging)
 }
@@ -49,57 +53,42 @@ fn has_reported_read_failure(cluster: &Cluster, node: u16) -> bool {
 }
 
 #[test]
-fn leader_with_corrupt_log_sends_no_bad_entries_transfers_leadership_and_exits() {
-    let (mut cluster, old_leader, lagging, _) = cluster_needing_disk_reads();
-    cluster.corrupt_log(old_leader);
-    cluster.heal();
-    cluster.run_until("the old leader exits", |cluster| !cluster.fatal_errors.is_empty());
-    let [(failed_node, FatalError::Corrupt(text))] = &cluster.fatal_errors[..] else {
-        panic!("{:?}", cluster.fatal_errors);
-    };
-    assert_eq!(*failed_node, old_leader);
-    assert!(text.contains("offset") && text.contains("repairs itself"), "{text}");
-    assert!(has_reported_read_failure(&cluster, old_leader));
-    let new_leader = cluster.leader().expect("there is a new leader before the old one exits");
-    assert_ne!(new_leader, old_leader);
-    cluster.kill(old_leader);
-    cluster.converge();
-    assert_eq!(cluster.read(lagging, "k7", Consistency::Stale), "v".repeat(200));
+fn leader_with_unreadable_log_sends_no_bad_entries_and_transfers_leadership() {
+    for inject_fault in [Cluster::corrupt_log, Cluster::truncate_first_segment] {
+        let (mut cluster, old_leader, lagging, _) = cluster_needing_disk_reads();
+        inject_fault(&mut cluster, old_leader);
+        cluster.heal();
+        cluster.converge();
+        assert!(has_reported_read_failure(&cluster, old_leader));
+        assert_ne!(cluster.wait_for_leader(), old_leader);
+        assert_eq!(cluster.read(lagging, "k7", Consistency::Stale), "v".repeat(200));
+        assert_eq!(cluster.fatal_errors, []);
+    }
 }
 
 #[test]
-fn leader_with_read_error_transfers_leadership_and_exits() {
-    let (mut cluster, old_leader, _, _) = cluster_needing_disk_reads();
-    cluster.truncate_first_segment(old_leader);
-    cluster.heal();
-    cluster.run_until("the old leader exits", |cluster| !cluster.fatal_errors.is_empty());
-    assert!(
-        matches!(&cluster.fatal_errors[..], [(failed_node, FatalError::Disk(_))] if *failed_node == old_leader)
-    );
-    assert!(cluster.leader().is_some_and(|new_leader| new_leader != old_leader));
-    cluster.kill(old_leader);
-    cluster.converge();
-}
-
-#[test]
-fn leader_with_corrupt_log_exits_even_without_a_successor() {
-    let (mut cluster, leader, _, follower) = cluster_needing_disk_reads();
+fn leader_with_corrupt_log_and_no_successor_sends_a_snapshot_instead() {
+    let (mut cluster, leader, lagging, follower) = cluster_needing_disk_reads();
     cluster.corrupt_log(leader);
     cluster.heal();
     cluster.kill(follower);
-    cluster.run_until("the leader reports the bad read", |cluster| {
-        has_reported_read_failure(cluster, leader)
-    });
-    let reported_at = cluster.now;
-    cluster.run_until("the leader exits", |cluster| !cluster.fatal_errors.is_empty());
-    assert!(
-        matches!(&cluster.fatal_errors[..], [(failed_node, FatalError::Corrupt(_))] if *failed_node == leader)
-    );
-    let elapsed = cluster.now.since(reported_at);
-    assert!(
-        elapsed <= Duration::from_millis(250),
-        "expected about two election timeouts, took {elapsed:?}"
-    );
+    cluster.converge();
+    assert_eq!(install_count(&cluster, lagging), 1);
+    assert_eq!(cluster.fatal_errors, []);
+}
+
+#[test]
+fn node_exits_if_it_cannot_read_entries_that_it_has_yet_to_apply() {
+    let (mut cluster, _, _, follower) = cluster_needing_disk_reads();
+    cluster.kill(follower);
+    cluster.start(follower);
+    cluster.corrupt_log(follower);
+    cluster.run_until("the node exits", |cluster| !cluster.fatal_errors.is_empty());
+    let [(failed_node, FatalError::Corrupt(text))] = &cluster.fatal_errors[..] else {
+        panic!("{:?}", cluster.fatal_errors);
+    };
+    assert_eq!(*failed_node, follower);
+    assert!(text.contains("offset") && text.contains("repairs itself"), "{text}");
 }
 
 /// Requests the first log entries of `node`, as a peer under repair does, and asserts that none are

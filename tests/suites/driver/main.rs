@@ -22,6 +22,7 @@ mod leadership_transfer;
 mod log_corruption;
 mod log_replay;
 mod log_time;
+mod lost_files;
 mod machine_wrapper;
 mod mass_expiry;
 mod membership;

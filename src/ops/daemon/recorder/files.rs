@@ -3,7 +3,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -56,6 +56,11 @@ impl EventFiles {
 
     /// Appends complete lines. On failure, none of them counts as written.
     pub(super) fn append(&mut self, lines: &[u8]) -> io::Result<()> {
+        // Another program may have deleted the file.
+        if self.newer_file.metadata()?.nlink() == 0 {
+            self.newer_file = open_for_append(&self.newer_path)?;
+            (self.newer_len, self.needs_dir_sync) = (self.newer_file.metadata()?.len(), true);
+        }
         if self.newer_len > 0 && self.newer_len + lines.len() as u64 > MAX_FILE_BYTES {
             // During a flood of client-caused events, rotation would quickly discard all other
             // events, so try trimming first.

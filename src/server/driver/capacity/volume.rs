@@ -11,7 +11,7 @@ use std::time::Duration;
 use raft_consensus::LogLimits;
 use raft_model::Time;
 use raft_model::events::{HealthCode, LogEvent, RoleChangeReason};
-use raft_storage::DiskSpace;
+use raft_storage::{DiskSpace, StorageError};
 use raft_wire::StorageKind;
 
 use super::reserves::{ReserveBaseline, headroom};
@@ -24,6 +24,12 @@ use crate::driver::service::WriteHeadroom;
 use crate::driver::snapshots::{LogBudget, SNAPSHOTS_ON_DISK, SnapshotManager};
 
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A single measurement can fail because the log thread renames a file.
+const MAX_UNMEASURED_TIME: Duration = Duration::from_secs(10);
+
+/// Below this level a node may be downgraded, to a release that can't read a reused segment.
+const SEGMENT_REUSE_FEATURE_LEVEL: u32 = 14;
 
 /// The limit for an in-memory log that can't be compacted, unless `MaxMemory` is set.
 const MAX_MEMORY_LOG_BYTES: u64 = 1 << 30;
@@ -63,6 +69,8 @@ pub(super) struct VolumeState {
     /// `None` before the first measurement, and with `InMemoryStorage`.
     space: Option<DiskSpace>,
     next_measurement_at: Time,
+    /// Since when all measurements have failed, and why the first did.
+    measurement_error: Option<(Time, String)>,
     /// Whether this node has reported that its volume is full.
     pub(super) has_reported_full: bool,
     /// The data size from which the reserves are measured, taken after this node started rejecting
@@ -79,6 +87,7 @@ impl VolumeState {
             configured_limits,
             space: None,
             next_measurement_at: Time::ZERO,
+            measurement_error: None,
             has_reported_full: false,
             baseline: ReserveBaseline::Inactive,
             next_transfer_at: Time::ZERO,
@@ -97,8 +106,22 @@ impl VolumeState {
 impl CapacityTracker {
     /// Records the file thread's disk space measurement, which is used until the next successful
     /// one.
-    pub(crate) const fn record_disk_space(&mut self, space: DiskSpace) {
-        self.volume.space = Some(space);
+    pub(crate) fn record_disk_space(&mut self, now: Time, space: Result<DiskSpace, StorageError>) {
+        match space {
+            Ok(space) => (self.volume.space, self.volume.measurement_error) = (Some(space), None),
+            Err(error) => _ = self.volume.measurement_error.get_or_insert((now, error.to_string())),
+        }
+    }
+
+    pub(crate) fn measurement_problem(&self, now: Time) -> Option<HealthProblem> {
+        let (since, error) = self.volume.measurement_error.as_ref()?;
+        (now.since(*since) >= MAX_UNMEASURED_TIME).then(|| {
+            let message = format!(
+                "the node can't measure its volume, so the data may outgrow it: {error}. Remove that \
+                 cause"
+            );
+            (HealthCode::VolumeUnmeasured, message)
+        })
     }
 
     /// Adapts the log limits to the current sizes of the data and the volume.
@@ -123,8 +146,9 @@ impl CapacityTracker {
             LogBudget::new(space.usable_bytes, snapshot_bytes, configured.max_unpersisted_bytes);
         snapshots.set_log_budget(budget);
         // The log will take this space anyway before it is compacted again.
-        let log_time = consensus.raft().log_time();
-        log.files().set_reuse_bytes(snapshots.schedule().expected_growth_bytes(log_time));
+        let growth_bytes = snapshots.schedule().expected_growth_bytes(consensus.raft().log_time());
+        let may_reuse = replica.common_state().feature_level() >= SEGMENT_REUSE_FEATURE_LEVEL;
+        log.files().set_reuse_bytes(if may_reuse { growth_bytes } else { 0 });
         let can_keep_entries = log.disk_bytes() <= budget.interval_bytes;
         consensus.set_log_limits(LogLimits {
             max_unpersisted_bytes: budget.unpersisted_bytes,

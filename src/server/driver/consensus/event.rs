@@ -27,8 +27,7 @@ pub enum NodeEvent {
     SlowStateMachine { machine: &'static str, busy_for: Duration, method: &'static str },
     /// The disk has been busy with one operation for this long.
     SlowDisk(Duration),
-    /// Data on disk is corrupt or unreadable. A leader transfers leadership. The node exits, unless
-    /// the read was only for a client or for a node under repair.
+    /// Data on disk is missing, corrupt or unreadable.
     ReadFailed(String),
     /// The disk has no space for a spare (preallocated) log segment.
     NoSpaceForSpare(String),

@@ -80,10 +80,13 @@ pub(super) fn query_job(
     })
 }
 
-/// Creates a job that starts a snapshot at the last applied checkpoint.
-pub(super) fn snapshot_job(machine: Box<dyn CustomMachineService>) -> Job {
+/// Creates a job that starts a snapshot after the last applied entry.
+pub(super) fn snapshot_job(mut machine: Box<dyn CustomMachineService>) -> Job {
     new_job(move |_| {
-        let image = machine.snapshot_image(machine.state_hash());
+        let hash = machine.try_state_hash();
+        machine.check_failure()?;
+        let hash = hash.map_err(|error| FatalError::Panic(error.to_string()))?;
+        let image = machine.snapshot_image(hash);
         machine.check_failure()?;
         Ok(MachineReport::Image(Box::new(image)))
     })

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use raft_model::{Index, MAX_CHUNK_BYTES, SnapshotId, Time};
 use raft_storage::{FileWork, SnapshotHeader, SnapshotSink, SnapshotSource};
 
+use super::file_checks::CheckQueue;
 use super::read_queue::{DiskRead, ReadQueue, ReadSource};
 use super::step_size::{MAX_STEP_BYTES, StepSize};
 
@@ -82,6 +83,7 @@ pub(crate) enum SnapshotOperation {
 #[derive(Debug, Default)]
 pub(crate) struct FileQueue {
     pub(super) reads: ReadQueue,
+    pub(super) checks: CheckQueue,
     needs_spares: bool,
     /// When the next step of preparing spare segments may start.
     next_spare_at: Time,
@@ -99,8 +101,11 @@ pub(crate) struct FileQueue {
     compaction_resumes_at: Option<Time>,
     /// Whether the file system's space should be measured.
     needs_space_check: bool,
-    /// Whether a space check has begun a turn of the node's own work, without using that turn up.
-    has_checked_space: bool,
+    /// Whether a check of the space or the files has begun a turn of the node's own work, without
+    /// using that turn up.
+    has_checked: bool,
+    /// Whether the last such check was that of the space.
+    has_measured_last: bool,
     /// Whether a finished segment may still need its outline.
     needs_outline: bool,
     /// Values that are expensive to drop.
@@ -124,6 +129,7 @@ pub(crate) struct FileQueue {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum FileTask {
     PrepareSpares,
+    Scrub,
     /// A read, with its id.
     Read(u64, DiskRead),
     Compact(CompactionRequest),
@@ -274,8 +280,9 @@ impl FileQueue {
     /// Whether this node or a peer is blocked on the file thread. A missing spare segment blocks
     /// nothing, because the log thread creates a segment itself if it needs one.
     pub(super) fn is_blocking_progress(&self) -> bool {
-        let is_task_awaited =
-            matches!(self.current_task, Some(task) if task != FileTask::PrepareSpares);
+        let is_task_awaited = self
+            .current_task
+            .is_some_and(|task| ![FileTask::PrepareSpares, FileTask::Scrub].contains(&task));
         is_task_awaited || self.reads.is_blocking_cluster()
     }
 
@@ -294,7 +301,7 @@ impl FileQueue {
     pub(super) fn deadline(&self) -> Option<Time> {
         let spare_at = self.needs_spares.then_some(self.next_spare_at);
         let write_at = self.can_write_snapshot().then_some(self.next_write_at);
-        let times = [spare_at, write_at, self.compaction_resumes_at];
+        let times = [spare_at, write_at, self.compaction_resumes_at, self.checks.deadline()];
         times.into_iter().flatten().min().filter(|_| self.current_task.is_none())
     }
 
@@ -316,8 +323,8 @@ impl FileQueue {
         {
             return Some((FileTask::Other, step));
         }
-        // If the other tasks of a round take a second, a space check is due in every round.
-        if mem::take(&mut self.has_checked_space)
+        // If the other tasks of a round take a second, a check is due in every round.
+        if mem::take(&mut self.has_checked)
             && let Some(work) = self.next_local_work(now)
         {
             return Some(work);
@@ -349,7 +356,7 @@ impl FileQueue {
                 WorkClass::Clients => {
                     self.reads.for_clients.pop_front().map(|read| self.start_read(read))
                 }
-                WorkClass::Local => self.next_space_check().or_else(|| self.next_local_work(now)),
+                WorkClass::Local => self.next_check(now).or_else(|| self.next_local_work(now)),
             }
         })
     }
@@ -369,9 +376,14 @@ impl FileQueue {
         (FileTask::Read(request_id, read), work)
     }
 
-    fn next_space_check(&mut self) -> Option<(FileTask, FileWork)> {
-        self.has_checked_space = mem::take(&mut self.needs_space_check);
-        self.has_checked_space.then_some((FileTask::Other, FileWork::MeasureSpace))
+    fn next_check(&mut self, now: Time) -> Option<(FileTask, FileWork)> {
+        // In a slow round both are due, so they take turns.
+        let measures_space = self.needs_space_check && !self.has_measured_last;
+        let file_check = if measures_space { None } else { self.checks.next_check(now) };
+        let work = file_check
+            .or_else(|| mem::take(&mut self.needs_space_check).then_some(FileWork::MeasureSpace))?;
+        (self.has_checked, self.has_measured_last) = (true, matches!(work, FileWork::MeasureSpace));
+        Some((FileTask::Other, work))
     }
 
     fn next_local_work(&mut self, now: Time) -> Option<(FileTask, FileWork)> {
@@ -379,6 +391,9 @@ impl FileQueue {
             self.load_step.take_if(|_| self.blocked_operation != Some(SnapshotOperation::Loading))
         };
         if let Some(work) = self.receive_steps.pop_front().or_else(next_load) {
+            return Some((FileTask::Other, work));
+        }
+        if let Some(work) = self.checks.next_discard() {
             return Some((FileTask::Other, work));
         }
         // The next snapshot may need the space, so it ends the pause.
@@ -401,7 +416,8 @@ impl FileQueue {
             return Some((FileTask::Other, FileWork::WriteOutline));
         }
         let is_due = self.can_write_snapshot() && self.next_write_at <= now;
-        self.write_step.take_if(|_| is_due).map(|step| (FileTask::Other, step))
+        let step = self.write_step.take_if(|_| is_due).map(|step| (FileTask::Other, step));
+        step.or_else(|| self.checks.next_scrub(now).map(|work| (FileTask::Scrub, work)))
     }
 
     /// Whether the file thread is idle and has no queued work other than reads and deallocations.

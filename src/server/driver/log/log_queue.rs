@@ -170,7 +170,7 @@ impl LogQueue {
             batches.clear();
             self.spare_batches = batches;
         }
-        if report.outcome != LogOutcome::MetadataSaved {
+        if !matches!(report.outcome, LogOutcome::MetadataSaved | LogOutcome::SegmentClosed) {
             self.disk_full_since = None;
         }
         match report.outcome {
@@ -183,9 +183,10 @@ impl LogQueue {
                 self.stop_state = StopState::Stopped;
                 LogCompletion::Other
             }
-            LogOutcome::Marked | LogOutcome::MetadataSaved | LogOutcome::Rebootstrapped => {
-                LogCompletion::Other
-            }
+            LogOutcome::Marked
+            | LogOutcome::MetadataSaved
+            | LogOutcome::SegmentClosed
+            | LogOutcome::Rebootstrapped => LogCompletion::Other,
         }
     }
 

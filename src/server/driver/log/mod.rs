@@ -9,6 +9,7 @@
 mod archive;
 mod entry_cache;
 mod fetch;
+mod file_checks;
 mod file_queue;
 mod group_commit;
 mod lineage_queue;
@@ -27,9 +28,11 @@ use raft_consensus::WriteRequest;
 use raft_model::{Batch, Index, IndexRange, Time};
 use raft_ops::metrics::Histogram;
 use raft_storage::{MetadataUpdate, ShutdownRecord};
+use raft_wire::StorageKind;
 
 pub use self::archive::ArchiveMonitor;
 pub(crate) use self::entry_cache::EntryCache;
+use self::file_checks::{CheckQueue, FileDamage};
 use self::file_queue::CompactionRequest;
 pub(crate) use self::file_queue::{FileQueue, SnapshotOperation};
 use self::group_commit::LogWrite;
@@ -54,6 +57,7 @@ pub(crate) struct Log {
     files: FileQueue,
     lineage: LineageQueue,
     monitor: DiskMonitor,
+    damage: FileDamage,
     replication: ReplicationBuffers,
     wall_clock: ClockOffsetTracker,
     archive: ArchiveMonitor,
@@ -69,13 +73,18 @@ pub(crate) struct LogMetrics {
 }
 
 impl Log {
-    pub(crate) fn new(metadata: &NodeMetadata, max_batch_bytes: u64) -> Log {
+    pub(crate) fn new(metadata: &NodeMetadata, max_batch_bytes: u64, now: Time) -> Log {
+        let mut files = FileQueue::default();
+        if metadata.storage != StorageKind::Memory {
+            files.checks = CheckQueue::start(now);
+        }
         Log {
             cache: EntryCache::default(),
             writes: LogQueue::new(max_batch_bytes),
-            files: FileQueue::default(),
+            files,
             lineage: LineageQueue::default(),
             monitor: DiskMonitor::new(metadata.election_timeout),
+            damage: FileDamage::default(),
             replication: ReplicationBuffers::default(),
             wall_clock: ClockOffsetTracker::default(),
             archive: ArchiveMonitor::default(),

@@ -1,4 +1,4 @@
-//! Detects a slow, stalled, full or corrupt disk, and stalled commits.
+//! Detects a slow, stalled or full disk, and stalled commits.
 //!
 //! Three threads use the disk: the log thread appends to the log, the lineage thread stores the
 //! commit index, and the file thread does the other file work. The `writes`, `lineage` and `files`
@@ -8,7 +8,7 @@ use std::mem;
 use std::time::Duration;
 
 use raft_consensus::Input;
-use raft_model::events::{HealthCode, LogEvent, RoleChangeReason};
+use raft_model::events::{HealthCode, LogEvent};
 use raft_model::{Index, Time};
 use raft_storage::{NoFreeInodesError, StorageError};
 use raft_wire::StorageKind;
@@ -45,8 +45,6 @@ pub(super) struct DiskMonitor {
     inode_shortage: Option<NoFreeInodesError>,
     /// Whether the file thread's current task has been reported as slow.
     has_reported_slow_files: bool,
-    /// Whether the node couldn't read entries or a snapshot for a client or another node.
-    has_read_error: bool,
     /// The start of the period in which durable entries have been waiting without any commit.
     uncommitted_since: Option<Time>,
 }
@@ -69,8 +67,11 @@ impl DiskMonitor {
         self.next_check_at = None;
     }
 
-    pub(super) const fn on_file_work_finished(&mut self) {
-        self.has_reported_slow_files = false;
+    /// Reports the end of the work if it was reported as pending.
+    pub(super) fn on_file_work_finished(&mut self, outbox: &mut Outbox, elapsed: Duration) {
+        if mem::take(&mut self.has_reported_slow_files) {
+            outbox.emit_event(NodeEvent::SlowSync(elapsed));
+        }
     }
 
     /// Called when a write is durable, after the core has been notified.
@@ -87,9 +88,9 @@ impl DiskMonitor {
         }
     }
 
-    /// Reports the end of work other than a write, if it was reported as pending. The disk would
+    /// Reports the end of work other than a successful write, if it was reported as pending. The disk would
     /// otherwise seem to hang for ever.
-    pub(super) fn on_other_work_synced(&self, outbox: &mut Outbox, elapsed: Duration) {
+    pub(super) fn on_other_work_ended(&self, outbox: &mut Outbox, elapsed: Duration) {
         if self.has_reported_slow_log {
             outbox.emit_event(NodeEvent::SlowSync(elapsed));
         }
@@ -99,24 +100,6 @@ impl DiskMonitor {
         self.inode_shortage = error.inode_shortage();
         if !mem::replace(&mut self.has_reported_full, true) {
             outbox.emit_event(NodeEvent::Plain(LogEvent::DiskFull, error.to_string()));
-        }
-    }
-
-    /// Handles a failed read on behalf of a client or a node under repair. This node doesn't need
-    /// the data itself, and may be one of the few nodes left, so it keeps running.
-    ///
-    /// A leader transfers leadership, because other nodes fetch their data from the leader. It does
-    /// so only once: the other nodes may have corrupt data too, and a node that is rebuilding its
-    /// log needs a stable leader.
-    pub(super) fn on_client_read_error(
-        &mut self,
-        consensus: &mut RaftHandle,
-        error: &StorageError,
-    ) {
-        let is_first = !mem::replace(&mut self.has_read_error, true);
-        consensus.emit_event(NodeEvent::ReadFailed(error.to_string()));
-        if is_first && consensus.is_active_leader() {
-            consensus.transfer_leadership(RoleChangeReason::ReadFailed);
         }
     }
 }
@@ -199,10 +182,6 @@ impl Log {
             (consensus.raft().durable_index() > commit).then_some(consensus.now());
     }
 
-    pub(crate) const fn is_full_or_corrupt(&self) -> bool {
-        self.writes.is_disk_full() || self.monitor.has_read_error
-    }
-
     pub(crate) fn disk_problem(&self, consensus: &RaftHandle) -> Option<HealthProblem> {
         if self.writes.is_disk_full() {
             let shortage = self.monitor.inode_shortage;
@@ -234,12 +213,6 @@ impl Log {
         is_stalled.then(|| {
             (HealthCode::CommitStalled, format!("no majority has stored a write for {elapsed:.1?}"))
         })
-    }
-
-    pub(crate) fn read_error_problem(&self) -> Option<HealthProblem> {
-        let message = "the node couldn't read data that another node asked for: restart it while \
-                    the others run, and it repairs itself";
-        self.monitor.has_read_error.then(|| (HealthCode::BadRead, message.to_owned()))
     }
 }
 

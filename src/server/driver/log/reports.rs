@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use raft_consensus::Input;
-use raft_model::{Batch, Index, LogId};
+use raft_model::{Batch, Index, LogId, SnapshotId};
 use raft_storage::{
     DiskSpace, ErrorClass, FileReport, LogOutcome, LogReport, SegmentRotation, StorageError,
 };
@@ -27,7 +27,8 @@ pub(crate) enum FileResult {
     Entries(Batch),
     /// The log doesn't contain the entries that the state machine needs, starting at this index.
     EntriesMissing(Index),
-    Space(DiskSpace),
+    Space(Result<DiskSpace, StorageError>),
+    LostSnapshots(Vec<SnapshotId>),
     Snapshot(FileReport),
 }
 
@@ -52,6 +53,10 @@ impl Log {
                 self.files.request_outlines();
             }
         }
+        if report.outcome == LogOutcome::SegmentClosed {
+            self.metrics.segment_count += 1;
+            self.on_segments_changed(consensus.now());
+        }
         // Exclude any time for which the process was paused.
         let elapsed =
             self.writes.busy_for(consensus.now()).map_or(elapsed, |busy_for| busy_for.min(elapsed));
@@ -64,13 +69,15 @@ impl Log {
             self.metrics.sync_latency.record(elapsed);
             self.monitor.on_synced(consensus, elapsed);
         } else {
-            self.monitor.on_other_work_synced(consensus.outbox(), elapsed);
+            self.monitor.on_other_work_ended(consensus.outbox(), elapsed);
         }
         self.monitor.on_log_work_finished();
     }
 
     /// Handles a write whose entries didn't fit on the disk. Its term and vote are durable.
     pub(crate) fn on_disk_full(&mut self, consensus: &mut RaftHandle, error: &StorageError) {
+        let elapsed = self.writes.busy_for(consensus.now()).unwrap_or_default();
+        self.monitor.on_other_work_ended(consensus.outbox(), elapsed);
         if let Some(seq) = self.writes.on_disk_full(consensus.now()) {
             consensus.handle(Input::HardStatePersisted(seq));
         }
@@ -84,7 +91,8 @@ impl Log {
         clients: &mut Clients,
         report: FileReport,
     ) -> Option<FileResult> {
-        self.monitor.on_file_work_finished();
+        let elapsed = self.files.busy_for(consensus.now()).unwrap_or_default();
+        self.monitor.on_file_work_finished(consensus.outbox(), elapsed);
         match report {
             FileReport::SparesReady => self.files.finish_spares(consensus.now(), true),
             FileReport::SparesPending => {
@@ -116,7 +124,15 @@ impl Log {
             }
             FileReport::Space(space) => {
                 self.files.finish_task();
-                return space.map(FileResult::Space);
+                return Some(FileResult::Space(space));
+            }
+            FileReport::Checked(check) => {
+                self.on_files_checked(consensus, &check);
+                return Some(FileResult::LostSnapshots(check.lost_snapshots));
+            }
+            FileReport::Scrubbed { bytes, is_finished } => {
+                self.files.finish_task();
+                self.files.checks.on_scrubbed(consensus.now(), bytes, is_finished);
             }
             report => return Some(FileResult::Snapshot(report)),
         }
@@ -140,6 +156,7 @@ impl Log {
                 log_bytes,
             });
             consensus.handle(Input::Compacted { base });
+            self.on_segments_changed(consensus.now());
         }
     }
 
@@ -195,23 +212,31 @@ impl Log {
         read_id: u64,
         error: &StorageError,
     ) {
-        match self.files.finish_read(read_id).requester {
-            ReadRequester::LogFetch(fetch) => {
-                self.monitor.on_client_read_error(consensus, error);
+        let read = self.files.finish_read(read_id);
+        match (read.requester, read.source) {
+            (ReadRequester::LogFetch(fetch), _) => {
+                self.on_foreign_read_error(consensus, error);
                 send_no_entries(consensus, clients, fetch);
             }
-            ReadRequester::Client { client, request_id } => {
-                self.monitor.on_client_read_error(consensus, error);
+            (ReadRequester::Client { client, request_id }, _) => {
+                self.on_foreign_read_error(consensus, error);
                 clients.reject(client, request_id, &RequestError::SnapshotGone);
             }
-            ReadRequester::StateMachine | ReadRequester::Peer { .. } => {
+            // The member will get the snapshot that replaces these entries.
+            (ReadRequester::Peer { peer, ticket }, ReadSource::Entries { first, last })
+                if last <= consensus.raft().commit_index() =>
+            {
+                self.on_foreign_read_error(consensus, error);
+                self.postpone_failed_read(peer, ticket, first);
+            }
+            (ReadRequester::StateMachine | ReadRequester::Peer { .. }, _) => {
                 fail_on_read_error(consensus, error)
             }
         }
     }
 }
 
-/// Handles unreadable or corrupt data that the cluster needs. None of the data is used. The node
+/// Handles unreadable or corrupt data that no snapshot can replace. None of the data is used. The node
 /// exits, and repairs itself at its next start. A leader first transfers leadership, which doesn't
 /// require that data.
 fn fail_on_read_error(consensus: &mut RaftHandle, error: &StorageError) {

@@ -131,6 +131,9 @@ impl MembershipManager {
         if let Some(copy) = quarantines.iter().find(|q| matches!(q, Quarantine::Unverified(_))) {
             add_reason(HealthCode::LogUnverified, node, describe_quarantine(copy));
         }
+        if let Some(record) = quarantines.iter().find(|q| matches!(q, Quarantine::LostWrites(_))) {
+            add_reason(HealthCode::WritesLost, node, describe_quarantine(record));
+        }
         reasons
     }
 }

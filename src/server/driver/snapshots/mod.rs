@@ -7,6 +7,7 @@
 
 mod jobs;
 mod log_budget;
+mod loss;
 mod pacer;
 mod receiver;
 mod requests;
@@ -54,6 +55,8 @@ pub(crate) struct SnapshotManager {
     data_bytes_at_start: u64,
     /// The index of the latest snapshot, if it was discarded because it couldn't be restored.
     unrestorable_at: Option<Index>,
+    /// The last index of the newest snapshot whose file was lost, until another one covers it.
+    lost_index: Option<Index>,
     /// A received snapshot that the core may install.
     received: Option<ReceivedSnapshot>,
     /// A load for which the node has dropped its current data; see `receiver`.
@@ -132,6 +135,9 @@ impl SnapshotManager {
             FileReport::NoSpaceForSnapshot(error) => {
                 self.on_disk_full(consensus.outbox(), clients, files, &error)
             }
+            FileReport::SnapshotInterrupted(error) => {
+                self.on_interrupted(consensus.outbox(), files, &error)
+            }
             FileReport::Chunk { request_id, bytes } => {
                 self.on_chunk_read(consensus, clients, files, request_id, bytes)
             }
@@ -193,11 +199,6 @@ impl SnapshotManager {
 
     pub(crate) fn record_log_write(&mut self, report: &LogReport) {
         self.schedule.record_log_write(report);
-    }
-
-    /// Called when the core finds that a retained snapshot is missing.
-    pub(crate) const fn on_snapshot_lost(&mut self) {
-        self.schedule.on_snapshot_lost();
     }
 
     pub(crate) const fn set_log_budget(&mut self, budget: LogBudget) {

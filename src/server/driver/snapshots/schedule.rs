@@ -23,6 +23,9 @@ use crate::driver::service::StateUsage;
 /// How long to wait before taking another snapshot if the last one failed.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
+/// The same, if another program has interfered with its file.
+const RESTART_DELAY: Duration = Duration::from_secs(1);
+
 /// With `LogRatio = auto`, `interval = snapshot size / AUTO_INTERVAL_DIVISOR`. Three snapshots and
 /// three intervals then take 4.5 times the size of the data.
 const AUTO_INTERVAL_DIVISOR: u64 = 2;
@@ -87,8 +90,6 @@ pub(crate) struct SnapshotSchedule {
     interval_start: Option<LogTime>,
     /// Whether any entry in the current interval has changed the state.
     has_changed: bool,
-    /// Whether a retained snapshot was lost and no new one has been started since.
-    has_lost_snapshot: bool,
     /// The snapshot that is being taken.
     active: Option<ActiveSnapshot>,
     /// Set while a snapshot is being taken, if intervals are bounded.
@@ -180,11 +181,6 @@ impl SnapshotSchedule {
         self.data_sizes.at_newest = self.data_sizes.current.min(self.newest_snapshot_bytes());
     }
 
-    /// Makes a new snapshot due after a retained one was lost, unless one is already in progress.
-    pub(super) const fn on_snapshot_lost(&mut self) {
-        self.has_lost_snapshot = self.active.is_none();
-    }
-
     /// Registers a client that needs a snapshot with every write acknowledged before its request.
     /// `last` is the last index of the leader's log. Any later checkpoint that this leader proposes
     /// commits only after all those writes.
@@ -213,7 +209,7 @@ impl SnapshotSchedule {
         }
     }
 
-    /// Whether a snapshot is due: by policy, because one was lost, or because a client is waiting.
+    /// Whether a snapshot is due: by policy, or because a client is waiting.
     /// Only one snapshot is taken at a time.
     pub(crate) fn is_due(&self, log_time: LogTime) -> bool {
         let is_interval_full = self.current_interval_bytes() >= self.due_interval_bytes(log_time)
@@ -221,7 +217,7 @@ impl SnapshotSchedule {
         let is_log_long = is_interval_full || self.apply_steps >= self.interval_steps();
         let age = self.interval_start.map_or(0, |start| log_time.0.saturating_sub(start.0));
         let is_old = self.has_changed && u128::from(age) >= self.policy.max_age.as_nanos();
-        let is_needed = self.has_lost_snapshot || !self.waiters.is_empty();
+        let is_needed = !self.waiters.is_empty();
         self.active.is_none() && (is_needed || is_log_long || is_old || self.has_shrunk())
     }
 
@@ -444,6 +440,17 @@ impl SnapshotSchedule {
         (self.take_active(), self.take_unserved_waiters(Index::ZERO))
     }
 
+    /// Aborts the active snapshot because its file was lost. The waiting clients get the next one.
+    pub(super) fn on_interrupted(&mut self, now: Time) -> ActiveSnapshot {
+        self.retry_at = Some(now + RESTART_DELAY);
+        self.take_active()
+    }
+
+    /// Whether a snapshot can start now, without following a failed one too closely.
+    pub(crate) fn can_start(&self, now: Time) -> bool {
+        self.active.is_none() && self.retry_at.is_none_or(|at| at <= now)
+    }
+
     /// Postpones the snapshot that is due now to the next checkpoint.
     pub(super) const fn postpone(&mut self, now: Time) {
         self.retry_at = Some(now);
@@ -483,14 +490,12 @@ impl SnapshotSchedule {
         self.unused_bytes = 0;
         self.apply_steps = 0;
         self.has_changed = false;
-        self.has_lost_snapshot = false;
         self.retry_at = None;
         self.interval_start = Some(log_time);
     }
 
-    /// Removes all retained snapshots except those in `keep`.
-    pub(super) fn keep_only(&mut self, keep: &[SnapshotId]) {
-        self.retained.retain(|retained| keep.contains(&retained.id));
+    pub(super) fn retain(&mut self, is_kept: impl Fn(SnapshotId) -> bool) {
+        self.retained.retain(|retained| is_kept(retained.id));
     }
 
     /// Takes the clients that the active snapshot doesn't satisfy, because the next snapshot may
@@ -748,7 +753,7 @@ mod tests {
         schedule.add_retained(retained(7, 500));
         schedule.add_retained(retained(7, 500));
         assert_eq!(schedule.retained(), [retained(9, 500), retained(7, 500), retained(5, 500)]);
-        schedule.keep_only(&[retained(9, 500).id, retained(7, 500).id]);
+        schedule.retain(|id| [retained(9, 500).id, retained(7, 500).id].contains(&id));
         assert_eq!(schedule.retained(), [retained(9, 500), retained(7, 500)]);
     }
 }

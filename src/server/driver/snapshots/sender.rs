@@ -157,7 +157,7 @@ impl SnapshotManager {
 
     /// Removes all snapshots except those in `keep` and the pinned one.
     pub(crate) fn retain_snapshots(&mut self, files: &mut FileQueue, mut keep: Vec<SnapshotId>) {
-        self.schedule.keep_only(&keep);
+        self.schedule.retain(|id| keep.contains(&id));
         let pinned = self.pinned.map(|pinned| pinned.id).filter(|id| !keep.contains(id));
         keep.extend(pinned);
         files.retain_snapshots(keep);

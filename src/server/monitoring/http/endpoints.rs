@@ -123,13 +123,14 @@ pub(crate) fn metrics_page(view: &MonitoringView<'_>) -> String {
     page.text + &view.custom_metrics
 }
 
-fn count_quarantines(quarantines: &[Quarantine]) -> [(&'static str, u64); 3] {
+fn count_quarantines(quarantines: &[Quarantine]) -> [(&'static str, u64); 4] {
     let kinds = quarantines.iter().map(|quarantine| match quarantine {
         Quarantine::Directory(_) => "directory",
         Quarantine::Entries(_) => "entries",
         Quarantine::Unverified(_) => "unverified",
+        Quarantine::LostWrites(_) => "lost_writes",
     });
-    ["directory", "entries", "unverified"]
+    ["directory", "entries", "unverified", "lost_writes"]
         .map(|kind| (kind, kinds.clone().filter(|other| *other == kind).count() as u64))
 }
 

@@ -25,6 +25,7 @@ use crate::directory::layout::DirectoryLayout;
 use crate::log::listing::{LogListing, SegmentFile, read_header};
 use crate::log::segment::SegmentHeader;
 use crate::metadata::hard_state::HardStateRecord;
+use crate::metadata::lineage::durable_commit;
 use crate::startup::log_recovery::{SURPLUS_NOTE, read_log};
 use crate::{
     AccessMode, Corruption, DirectoryIdentity, Disk, DiskFile, Inspector, SegmentSummary,
@@ -108,8 +109,11 @@ impl<D: Disk> Inspector<D> {
         let mut view = LogView::empty(self.disk.clone(), self.layout.clone(), self.access_mode());
         // Read the hard state first, so that the log is at least as recent as what the hard state
         // records about it.
-        view.hard_state_record = Some(self.hard_state_record()?);
+        let record = self.hard_state_record()?;
+        let committed = durable_commit(&self.disk, &self.layout, &record);
+        view.hard_state_record = Some(record);
         view.add_log_directory(surplus, self.is_live())?;
+        view.check_commit(committed);
         if self.is_live() {
             // On a running node, an incomplete block is just a write in progress.
             view.torn_tail = None;
@@ -164,6 +168,20 @@ impl<D: Disk> LogView<D> {
             "is the copy of a damaged segment, and isn't part of the log",
         );
         Ok(())
+    }
+
+    /// Reports the loss of entries that were `committed` and synced, which may look like a torn write.
+    fn check_commit(&mut self, committed: LogId) {
+        let Some(ViewSegment { summary, .. }) = self.segments.last() else { return };
+        let last = self.run_ends().last().unwrap_or(self.base());
+        if committed > last && self.corruptions.is_empty() {
+            let (name, offset) = (summary.name.clone(), summary.end);
+            let reason =
+                format!("the log ends at entry {last}, but it had the committed entry {committed}");
+            let last_lost = Some(committed.index).filter(|index| *index > last.index);
+            self.torn_tail = None;
+            self.add_corruption(&name, offset, reason, Some((last.index.next(), last_lost)));
+        }
     }
 
     fn empty(disk: D, layout: DirectoryLayout, access: AccessMode) -> LogView<D> {

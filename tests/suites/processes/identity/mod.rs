@@ -83,7 +83,7 @@ fn quarantine_dir(cluster: &Cluster, id: u16) -> PathBuf {
 
 /// Recovers the cluster from the data directories of the nodes `ids`, as described in
 /// docs/guide/how-to/recovery.md.
-fn recover_from(cluster: &mut Cluster, ids: &[u16]) {
+pub(crate) fn recover_from(cluster: &mut Cluster, ids: &[u16]) {
     for node_id in cluster.ids() {
         if cluster.is_running(node_id) {
             cluster.node(node_id).kill();

@@ -191,7 +191,7 @@ fn two_nodes_corrupt_at_different_places_are_repaired_from_third() {
 }
 
 #[test]
-fn leader_that_reads_corrupt_entry_transfers_leadership_and_repairs_on_restart() {
+fn leader_that_reads_corrupt_entry_transfers_leadership_and_repairs_itself() {
     let (election_timeout, extra_settings) = ("2s", "RecentBytes = 1MiB");
     let mut cluster =
         Cluster::start(&ClusterSpec { election_timeout, extra_settings, ..ClusterSpec::default() });
@@ -207,11 +207,11 @@ fn leader_that_reads_corrupt_entry_transfers_leadership_and_repairs_on_restart()
     let segment = data_files(&cluster, 1, "log", "seg")[0].clone();
     flip_file_bit(&segment, find_in_file(&segment, "one-17"));
     cluster.start_node(3);
-    cluster.node(1).expect_exit(65, &["bad_read", "[transfer]", "raft-ctl log verify"]);
+    cluster.node(1).wait_for_outputs(&["bad_read", "[transfer]", "file_repaired"]);
     write_keys(&cluster, "two");
-    cluster.start_node(1);
+    cluster.node(1).kill();
+    cluster.start_node_with(1, &["--no-repair"]);
     assert_node_2_in_quorum(&mut cluster);
-    cluster.node(1).wait_for_output("log_repaired");
     assert_written(&cluster, &["one", "two"]);
 }
 

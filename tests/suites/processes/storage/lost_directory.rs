@@ -1,31 +1,30 @@
-//! Tests in which the files of a running node are deleted or replaced.
+//! Tests in which the data directory of a running node is deleted or replaced.
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
-use raft_test_cluster::harness::{Cluster, ClusterSpec, copy_directory, data_files, wait_until};
+use raft_test_cluster::harness::{
+    Cluster, ClusterSpec, copy_directory, data_files, run, wait_until,
+};
+use rustix::process::Signal;
 
-/// Applies `modify` to the data directory of a running node. The node must exit with an error that
-/// mentions `file`.
+/// Applies `modify` to the data directory of a running node. The node must exit.
 #[track_caller]
-fn assert_exits_after(file: &str, modify: impl FnOnce(&Cluster, &Path)) {
+fn assert_exits_after(modify: impl FnOnce(&mut Cluster, &Path)) {
     let mut cluster = Cluster::start(&ClusterSpec::SINGLE_NODE);
     cluster.client().put_until_acked("greeting", "hello");
-    // Restart the node so that it tracks its first segment at once, rather than within a second.
-    cluster.node(1).shut_down();
-    cluster.start_node(1);
-    cluster.client().put_until_acked("greeting", "hello again");
     // If the node is just creating a file, it notices the loss as a disk error instead.
     wait_until("both spare segments", || data_files(&cluster, 1, "log", "tmp").len() == 2);
     let directory = cluster.data_directory(1);
-    modify(&cluster, &directory);
-    let reason = format!("{} was deleted, moved or replaced", directory.join(file).display());
+    modify(&mut cluster, &directory);
+    let reason = format!("{} was deleted, moved or replaced", directory.display());
     cluster.node(1).expect_exit(6, &[&reason]);
 }
 
 #[test]
 fn node_exits_when_its_directory_is_deleted() {
-    assert_exits_after("LOCK", |cluster, directory| {
+    assert_exits_after(|cluster, directory| {
         // Rename first, so that the node can't observe a partial deletion.
         let trash = cluster.directory().join("trash");
         fs::rename(directory, &trash).expect("failed to move the directory");
@@ -35,7 +34,7 @@ fn node_exits_when_its_directory_is_deleted() {
 
 #[test]
 fn node_exits_when_its_directory_is_replaced_by_copy() {
-    assert_exits_after("LOCK", |cluster, directory| {
+    assert_exits_after(|cluster, directory| {
         let backup = cluster.directory().join("backup");
         copy_directory(directory, &backup);
         fs::rename(directory, cluster.directory().join("old"))
@@ -45,10 +44,11 @@ fn node_exits_when_its_directory_is_replaced_by_copy() {
 }
 
 #[test]
-fn node_exits_when_its_log_is_deleted() {
-    assert_exits_after("log", |cluster, _| {
-        for segment in data_files(cluster, 1, "log", "seg") {
-            fs::remove_file(segment).expect("failed to remove the file");
-        }
+fn node_exits_when_its_directory_is_emptied() {
+    assert_exits_after(|cluster, directory| {
+        // Stop the node meanwhile, or it might repair the first files.
+        cluster.node(1).freeze();
+        run(Command::new("find").arg(directory).args(["-mindepth", "1", "-delete"])).expect_code(0);
+        cluster.node(1).signal(Signal::CONT);
     });
 }

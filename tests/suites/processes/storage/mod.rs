@@ -5,6 +5,7 @@ mod disk_full;
 mod disks;
 mod file_systems;
 mod lost_directory;
+mod lost_files;
 mod reuse;
 pub(crate) mod snapshots;
 mod syncs;

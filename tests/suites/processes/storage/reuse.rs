@@ -14,11 +14,11 @@ use rustix::process::Signal;
 fn is_reused(path: &PathBuf) -> bool {
     let mut head = [0; 9];
     // The node may have compacted it just now.
-    File::open(path).and_then(|mut file| file.read_exact(&mut head)).is_ok() && head[8] == 2
+    File::open(path).and_then(|mut file| file.read_exact(&mut head)).is_ok() && head[8] == 3
 }
 
 /// Writes about 4 MiB, and lets the nodes compact their logs. Returns the last value.
-fn write_and_compact(cluster: &Cluster, round: usize) -> String {
+pub(super) fn write_and_compact(cluster: &Cluster, round: usize) -> String {
     let value = format!("{round:010}").repeat(90_000);
     let mut client = cluster.client();
     for _ in 0..5 {

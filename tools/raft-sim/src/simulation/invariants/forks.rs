@@ -291,6 +291,7 @@ impl Simulation {
         let contains_commit =
             |(Quarantine::Entries(path)
              | Quarantine::Directory(path)
+             | Quarantine::LostWrites(path)
              | Quarantine::Unverified(path)): &Quarantine| {
                 let summary =
                     Inspector::open(disk.clone(), path).and_then(|inspector| inspector.summarize());
