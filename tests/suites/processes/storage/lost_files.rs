@@ -114,7 +114,7 @@ fn scrub_finds_and_repairs_damage_on_a_real_disk() {
     flip_file_bit(data_files(&cluster, 1, "log", "seg").pop().unwrap(), FIRST_ENTRY_OFFSET);
     ["identity", "hardstate"].iter().for_each(|name| flip_file_bit(directory.join(name), 100));
     let is_repaired = || (repair_count(&mut cluster, 1) >= 4).then_some(());
-    wait_with_timeout("the scrub", Duration::from_secs(180), is_repaired);
+    wait_with_timeout(Duration::from_secs(180), "the scrub", is_repaired);
     assert_survives_kill(&mut cluster);
 }
 
