@@ -18,7 +18,7 @@ pub(super) struct SnapshotRetention {
     retained: Vec<SnapshotId>,
     /// Whether there are other snapshot files, which may be deleted.
     has_obsolete_files: bool,
-    /// Whether there is a corrupt snapshot. Its file is kept until an intact snapshot is saved,
+    /// Whether there is a corrupt snapshot. Its file is kept until a later one is intact,
     /// since it may be the only copy of the data.
     has_corrupt_file: bool,
     last_compaction: Option<CompactionRequest>,
@@ -75,7 +75,9 @@ impl SnapshotRetention {
         let old_len = self.retained.len();
         self.retained.retain(|retained| retained != snapshot);
         let was_retained = self.retained.len() < old_len;
-        self.has_corrupt_file |= was_retained;
+        let is_replaced = self.newest().is_some_and(|newest| newest.last > snapshot.last);
+        self.has_obsolete_files |= was_retained && is_replaced;
+        self.has_corrupt_file |= was_retained && !is_replaced;
         was_retained
     }
 

@@ -3,6 +3,7 @@
 use raft_model::{Configuration, Index, Lineage, LogId, LogTime, Provenance, SnapshotId, TermRun};
 
 use crate::inspect::{DirectoryMetadata, Inspector};
+use crate::metadata::lineage::{durable_commit, load_provenance};
 use crate::startup::log_cluster;
 use crate::startup::log_recovery::{ScannedLog, read_log};
 use crate::{Disk, SnapshotFileError, SnapshotHeader, StorageError, TornTail};
@@ -30,7 +31,7 @@ pub struct DirectorySummary {
     pub configuration: Option<(Index, Configuration)>,
     /// The fully verified snapshots, newest first.
     pub snapshots: Vec<SnapshotId>,
-    /// A torn block at the end of the log, left by a crash. Nothing in it was acknowledged.
+    /// A torn block at the end of the log, left by a crash.
     pub torn: Option<TornTail>,
     /// The operation that a crash interrupted, if any. Only startup recovery can resolve it.
     #[doc(alias = "interrupted")]
@@ -55,8 +56,11 @@ impl<D: Disk> Inspector<D> {
             Some((_, header)) if log.map.last() == header.last => header.time,
             _ => self.entry_time(log.map.last().index)?,
         };
-        let mut provenance =
-            crate::metadata::lineage::load_provenance(&self.disk, &self.layout, &record);
+        let mut provenance = load_provenance(&self.disk, &self.layout, &record);
+        let committed = durable_commit(&self.disk, &self.layout, &record);
+        if committed > log.map.last() {
+            provenance.record_lost_commit(committed);
+        }
         provenance.prune_to_log(log.map.last());
         Ok(DirectorySummary {
             base: log.map.base(),

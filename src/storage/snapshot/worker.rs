@@ -161,7 +161,7 @@ impl<D: Disk> SnapshotWorker<D> {
         offset: u64,
         max_bytes: usize,
     ) -> Result<Option<Bytes>, StorageError> {
-        if offset >= id.bytes || !self.intact().any(|intact| intact == id) {
+        if offset >= id.bytes || !self.retained.contains(&id) {
             return Ok(None);
         }
         match self.read_section(id, offset, max_bytes) {
@@ -430,7 +430,9 @@ impl<D: Disk> SnapshotWorker<D> {
 
     fn mark_lost(&mut self, id: SnapshotId) {
         self.open_files.retain(|cached| cached.id != id);
-        self.lost.push(id);
+        if !self.lost.contains(&id) {
+            self.lost.push(id);
+        }
     }
 
     /// Marks the snapshots whose files were deleted or truncated as lost.

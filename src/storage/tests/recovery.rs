@@ -373,7 +373,7 @@ fn newer_format_is_rejected_without_modifying_files() {
     for (file, offset, format) in [
         (data_path("identity"), 0, 2),
         (data_path("hardstate"), 32_768, 2),
-        (segment.clone(), 0, 3),
+        (segment.clone(), 0, 4),
     ] {
         let newer = disk.deep_clone();
         newer.corrupt(&file, |bytes| {

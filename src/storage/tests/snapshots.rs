@@ -337,8 +337,14 @@ fn quarantine_also_discards_snapshot_in_progress() {
         let is_saved = |report: &FileReport| matches!(report, FileReport::SnapshotSaved { .. });
         let was_saved = (0..steps).any(|_| is_saved(&step().unwrap()));
         StorageDirectory::quarantine_snapshots(&disk, &data_dir()).unwrap();
-        while !was_saved && let Ok(report) = step() {
-            assert!(!is_saved(&report), "after {steps} steps");
+        if !was_saved {
+            let is_pending = |report: &_| matches!(report, FileReport::SnapshotPending { .. });
+            let last =
+                std::iter::repeat_with(|| step().unwrap()).find(|report| !is_pending(report));
+            assert!(
+                matches!(last, Some(FileReport::SnapshotInterrupted(_))),
+                "after {steps} steps"
+            );
         }
         assert!(!disk.files().contains(&snapshot_path(log_id(1, 7))));
         if was_saved {

@@ -93,6 +93,7 @@ fn files_that_a_node_does_not_need_never_stop_it() {
 #[test]
 fn files_of_other_programs_are_left_alone_and_leave_the_volume_measured() {
     let mut cluster = Cluster::start(&ClusterSpec::SINGLE_NODE);
+    cluster.wait_for_leader();
     let directory = cluster.data_directory(1);
     let files = ["notes.tmp", "log/upload.tmp", "snapshots/1.tmp"].map(|name| directory.join(name));
     files.iter().for_each(|path| fs::write(path, "mine").unwrap());
@@ -201,7 +202,7 @@ fn cluster_with_write_on_two_nodes() -> Cluster {
     make_leader(&cluster, 1);
     cluster.node(3).shut_down();
     write_last_key(&mut cluster);
-    cluster.stop_all(Signal::KILL);
+    [1, 2].into_iter().for_each(|id| cluster.node(id).kill());
     cluster
 }
 
@@ -210,8 +211,10 @@ fn node_that_has_lost_acknowledged_writes_waits_for_one_that_has_them() {
     let mut cluster = cluster_with_write_on_two_nodes();
     destroy_end_of_log(&cluster, 1);
     // The second start shows that the node remembers the loss.
-    for _ in 0..2 {
-        cluster.stop_all(Signal::KILL);
+    for is_restart in [false, true] {
+        if is_restart {
+            [1, 3].into_iter().for_each(|id| cluster.node(id).kill());
+        }
         cluster.start_node(1);
         cluster.start_node(3);
         wait_until("the advice", || {
@@ -228,8 +231,10 @@ fn node_that_has_lost_acknowledged_writes_waits_for_one_that_has_them() {
 fn cluster_that_has_lost_acknowledged_writes_goes_on_and_fails_health() {
     let mut cluster = cluster_with_write_on_two_nodes();
     [1, 2].into_iter().for_each(|id| destroy_end_of_log(&cluster, id));
-    for _ in 0..2 {
-        cluster.stop_all(Signal::KILL);
+    for is_restart in [false, true] {
+        if is_restart {
+            cluster.stop_all(Signal::KILL);
+        }
         cluster.start_all();
         cluster.client().put_until_acked("later", "write");
         wait_until("both nodes to report the loss", || {
