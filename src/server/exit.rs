@@ -68,6 +68,13 @@ pub enum ExitReason {
         .0.as_secs()
     )]
     DiskStalled(Duration),
+    /// The node was asked to stop, but didn't finish its disk work in time. This is as safe as a
+    /// crash.
+    #[error(
+        "the node didn't close its files within ShutdownTimeout, so it stops as in a crash; what \
+         was acknowledged is on disk: check the disk of the data directory and the host's load"
+    )]
+    ShutdownTimedOut,
     /// The configuration is invalid, or doesn't match the data directory.
     #[error("{0}")]
     Configuration(String),
@@ -86,6 +93,12 @@ pub enum ExitReason {
 }
 
 impl ExitReason {
+    /// Whether a thread may be blocked on the disk, so that waiting for it may never end.
+    #[must_use]
+    pub const fn is_disk_stall(&self) -> bool {
+        matches!(self, ExitReason::DiskStalled(_) | ExitReason::ShutdownTimedOut)
+    }
+
     /// The exit code of the process.
     #[must_use]
     pub fn code(&self) -> u8 {
@@ -102,7 +115,7 @@ impl ExitReason {
             | ExitReason::Listen { .. }
             | ExitReason::UnresolvedHost { .. }
             | ExitReason::System { .. } => exit::UNAVAILABLE,
-            ExitReason::DiskStalled(_) => 76,
+            ExitReason::DiskStalled(_) | ExitReason::ShutdownTimedOut => 76,
             ExitReason::Configuration(_) | ExitReason::UpgradeRequired(_) => exit::CONFIGURATION,
             ExitReason::Panic(_) => exit::BUG,
             ExitReason::Forced { signal } => exit::from_signal(*signal),

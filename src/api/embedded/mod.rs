@@ -339,7 +339,8 @@ impl<M> Node<M> {
     }
 
     /// Completes the in-flight requests, transfers leadership, and waits until the node has
-    /// released its directory and its port.
+    /// released its directory and its port. If the disk hangs, this fails with code 76, and the
+    /// directory stays locked until the disk responds.
     pub fn shut_down(self) -> Result<(), NodeStoppedError> {
         self.begin_shutdown();
         // The thread catches its panics.
@@ -391,7 +392,7 @@ fn run_event_loop(
     recorder.finish();
     // The process may start the node again, so wait until the event files are closed. On a stuck
     // disk they never are.
-    if !matches!(exit, ExitReason::DiskStalled(_)) {
+    if !exit.is_disk_stall() {
         recorder.join();
     }
     exit

@@ -63,6 +63,7 @@ pub use self::inputs::DriverInput;
 use self::iteration::IterationBudget;
 pub use self::log::ArchiveMonitor;
 use self::log::Log;
+pub(crate) use self::log::STALL_TIMEOUT;
 use self::members::MembershipManager;
 pub(crate) use self::members::{DataLoss, JoiningNode, LinkFailureKind};
 use self::replica::Replica;

@@ -15,6 +15,7 @@ use raft_wire::{DataAge, HealthReason};
 
 use super::Driver;
 use super::clients::RequestError;
+use super::consensus::FatalError;
 use super::consensus::{ClientId, NodeLimits};
 use super::flow::Load;
 use super::members::{DataLoss, JoinError, JoiningNode, LinkFailureKind};
@@ -161,6 +162,16 @@ impl Driver {
 
     pub fn is_defragmenting(&self) -> bool {
         self.capacity.is_defragmenting(&self.replica, &self.execution)
+    }
+
+    /// Whether a shutdown has recorded that the whole log is durable.
+    pub(crate) fn is_log_closed(&self) -> bool {
+        self.log.writes().is_stopped()
+    }
+
+    /// The fatal error with which the node is about to halt.
+    pub(crate) const fn pending_failure(&self) -> Option<&FatalError> {
+        self.consensus.pending_failure()
     }
 
     /// A lower bound on the age of the archive, if there is one.

@@ -29,7 +29,7 @@ use super::signals::{EmbeddedRequest, Signals};
 use super::threads::{ReportSender, WorkerThreads};
 use crate::connections::connection::ConnectionId;
 use crate::connections::tcp_info;
-use crate::driver::Driver;
+use crate::driver::{Driver, STALL_TIMEOUT};
 use crate::exit::ExitReason;
 use crate::io_trait::{Readiness, WorkerReport};
 use crate::memory::{self, MemorySampler};
@@ -39,6 +39,9 @@ use crate::shell::{NodeSettings, Server};
 const LISTENER_TOKEN: Token = Token(0);
 const WAKER_TOKEN: Token = Token(1);
 const SIGNALS_TOKEN: Token = Token(2);
+
+/// The lineage thread gets at least this long to exit, even if the log was closed at the last moment.
+const MIN_LINEAGE_WAIT: Duration = Duration::from_millis(500);
 
 /// The maximum number of readiness events per loop iteration.
 const MAX_EVENTS: usize = 1024;
@@ -166,31 +169,45 @@ impl EventLoop {
         if self.resources.cut_off.is_none() {
             self.server.send_goodbyes(&exit);
         }
+        let exit = self.stop_threads(exit);
         if self.resources.signals.owns_process() {
             match exit {
                 ExitReason::Clean if self.server.has_custom_machine() => self.drop_custom_machine(),
                 _ => self.server.close_and_leak_state(),
             }
-            return exit;
-        }
-        // The process keeps running and may reopen the directory, so wait for the threads. With a
-        // stalled disk they would never finish.
-        let threads = self.server.io().threads.take();
-        if let Some(threads) = threads
-            && !matches!(exit, ExitReason::DiskStalled(_))
-        {
-            threads.join();
         }
         exit
+    }
+
+    /// Waits for the worker threads as far as necessary. A shutdown isn't clean if one of those is
+    /// blocked on the disk, even though the log is closed.
+    fn stop_threads(&mut self, exit: ExitReason) -> ExitReason {
+        let Some(threads) = self.server.io().threads.take().map(WorkerThreads::stop) else {
+            return exit;
+        };
+        let is_clean = matches!(exit, ExitReason::Clean);
+        let timeout = self.remaining_shutdown_time().max(MIN_LINEAGE_WAIT);
+        if is_clean && !threads.wait_for_lineage(timeout) {
+            return ExitReason::ShutdownTimedOut;
+        }
+        // An application keeps running and may reopen the directory, so all files must be closed.
+        let must_join = !self.resources.signals.owns_process() && !exit.is_disk_stall();
+        if must_join && !threads.join(STALL_TIMEOUT) && is_clean {
+            return ExitReason::DiskStalled(STALL_TIMEOUT);
+        }
+        exit
+    }
+
+    fn remaining_shutdown_time(&self) -> Duration {
+        let timeout = self.server.config().cluster.shutdown_timeout;
+        timeout.saturating_sub(self.server.shutdown_elapsed().unwrap_or_default())
     }
 
     /// Drops the server, so that a custom state machine is dropped before the process exits. A job
     /// on a worker thread may still hold the state machine, and gets the rest of `ShutdownTimeout`
     /// to finish.
     fn drop_custom_machine(self) {
-        let timeout = self.server.config().cluster.shutdown_timeout;
-        let elapsed = self.server.shutdown_elapsed().unwrap_or_default();
-        let deadline = time_since_boot() + timeout.saturating_sub(elapsed);
+        let deadline = time_since_boot() + self.remaining_shutdown_time();
         drop(self.server);
         // The channel closes when the last thread has exited.
         while self

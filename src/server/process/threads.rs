@@ -22,6 +22,9 @@ use crate::io_trait::{DiskWorkers, WorkerReport};
 /// How long a dial waits for the first answer about a host name. A later answer serves the next dial.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How often a stopping node checks whether a thread has exited.
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
 /// Sends reports to the event loop and wakes it up.
 #[derive(Clone)]
 pub(crate) struct ReportSender {
@@ -45,7 +48,48 @@ pub(crate) struct WorkerThreads {
     pub(super) lineage_tx: Sender<LineageWork>,
     pub(super) executor_tx: Sender<Job>,
     pub(super) snapshot_tx: Sender<Job>,
-    handles: [JoinHandle<()>; 5],
+    handles: ThreadHandles,
+}
+
+/// The worker threads, for waiting until they have finished their work and closed their files.
+pub(super) struct ThreadHandles {
+    log: JoinHandle<()>,
+    files: JoinHandle<()>,
+    lineage: JoinHandle<()>,
+    executor: JoinHandle<()>,
+    snapshot: JoinHandle<()>,
+}
+
+impl ThreadHandles {
+    /// Waits for the thread that stores the commit index. Returns whether it has exited in time.
+    pub(super) fn wait_for_lineage(&self, timeout: Duration) -> bool {
+        wait_for_exit(&[&self.lineage], timeout)
+    }
+
+    /// Waits for all threads, unless one that uses the disk outlasts `disk_timeout`. Returns whether
+    /// they have exited.
+    pub(super) fn join(self, disk_timeout: Duration) -> bool {
+        if !wait_for_exit(&[&self.log, &self.files, &self.lineage], disk_timeout) {
+            return false;
+        }
+        for thread in [self.log, self.files, self.lineage, self.executor, self.snapshot] {
+            // A panic on a worker thread aborts the process, so there is no error to handle.
+            let _ = thread.join();
+        }
+        true
+    }
+}
+
+/// Returns whether the threads have exited within `timeout`.
+fn wait_for_exit(threads: &[&JoinHandle<()>], timeout: Duration) -> bool {
+    let deadline = Instant::now() + timeout;
+    while !threads.iter().all(|thread| thread.is_finished()) {
+        if Instant::now() >= deadline {
+            return false;
+        }
+        thread::sleep(EXIT_POLL_INTERVAL);
+    }
+    true
 }
 
 impl WorkerThreads {
@@ -72,18 +116,19 @@ impl WorkerThreads {
         let (snapshot_tx, snapshot_thread) = spawn_worker("raft-snapshot", report_sender, |job| {
             WorkerReport::SnapshotJob(run_job(job))
         })?;
-        let handles = [log_thread, file_thread, lineage_thread, executor_thread, snapshot_thread];
+        let handles = ThreadHandles {
+            log: log_thread,
+            files: file_thread,
+            lineage: lineage_thread,
+            executor: executor_thread,
+            snapshot: snapshot_thread,
+        };
         Ok(WorkerThreads { log_tx, file_tx, lineage_tx, executor_tx, snapshot_tx, handles })
     }
 
-    /// Waits until the threads have finished their work and closed their files.
-    pub(crate) fn join(self) {
-        // Each thread exits when its channel is closed.
-        drop((self.log_tx, self.file_tx, self.lineage_tx, self.executor_tx, self.snapshot_tx));
-        for thread in self.handles {
-            // A panic on a worker thread aborts the process, so there is no error to handle.
-            let _ = thread.join();
-        }
+    /// Closes the channels, so that each thread exits after its current work.
+    pub(super) fn stop(self) -> ThreadHandles {
+        self.handles
     }
 }
 

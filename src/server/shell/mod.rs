@@ -397,7 +397,7 @@ impl<I: Io> Server<I> {
                 TimerKind::CommitSync => self.sync_commit_index(),
                 TimerKind::AcceptRetry => self.listener.set_ready(true),
                 TimerKind::PermissionsWarning => self.warn_of_ignored_permissions(),
-                TimerKind::Shutdown => return Err(ExitReason::Clean),
+                TimerKind::Shutdown => return Err(self.exit_at_shutdown_timeout()),
             }
         }
         self.update_advertised_priority();

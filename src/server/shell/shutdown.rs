@@ -34,6 +34,16 @@ impl<I: Io> Server<I> {
         Ok(())
     }
 
+    /// The reason with which the node exits once `ShutdownTimeout` has passed.
+    pub(super) fn exit_at_shutdown_timeout(&self) -> ExitReason {
+        let Some(driver) = self.driver() else { return ExitReason::ShutdownTimedOut };
+        match driver.pending_failure() {
+            Some(error) => error.clone().into(),
+            None if driver.is_log_closed() => ExitReason::Clean,
+            None => ExitReason::ShutdownTimedOut,
+        }
+    }
+
     /// Notifies all connected peers and clients that this node is stopping, so that they don't have
     /// to detect it.
     pub fn send_goodbyes(&mut self, exit: &ExitReason) {

@@ -54,6 +54,14 @@ impl RaftHandle {
         matches!(self.shutdown, ShutdownState::ClosingLog)
     }
 
+    /// The fatal error with which the node will halt once it has transferred leadership.
+    pub(crate) const fn pending_failure(&self) -> Option<&FatalError> {
+        match &self.shutdown {
+            ShutdownState::Failing { error, .. } => Some(error),
+            _ => None,
+        }
+    }
+
     /// Starts a graceful shutdown that finishes by `deadline`.
     pub(crate) fn start_shutdown(&mut self, deadline: Time) {
         assert!(!self.is_stopping(), "a node shuts down once");

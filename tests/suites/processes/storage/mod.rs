@@ -7,4 +7,5 @@ mod file_systems;
 mod lost_directory;
 mod reuse;
 pub(crate) mod snapshots;
+mod stops;
 mod syncs;

@@ -194,8 +194,8 @@ fn slow_sync_is_logged_with_duration() {
 
 /// Starts a single node under `strace`, which injects `fault` only into the syncs of the file with
 /// the commit index. The file `trace` records these syncs.
-fn start_with_lineage_fault(fault: &str) -> Cluster {
-    let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
+pub(super) fn start_with_lineage_fault(spec: &ClusterSpec, fault: &str) -> Cluster {
+    let mut cluster = Cluster::new(spec);
     let path = cluster.data_directory(1).join("lineage").display().to_string();
     let inject = format!("inject=fdatasync:{fault}");
     let strace = "strace -D -f -qq -o trace -e trace=fdatasync -e";
@@ -207,7 +207,7 @@ fn start_with_lineage_fault(fault: &str) -> Cluster {
 #[test]
 #[ignore = "needs strace"]
 fn failed_sync_of_commit_index_is_fatal() {
-    let mut cluster = start_with_lineage_fault("error=EIO");
+    let mut cluster = start_with_lineage_fault(&ClusterSpec::SINGLE_NODE, "error=EIO");
     assert_eq!(cluster.node(1).wait(), 74);
     let output = cluster.node(1).output();
     assert!(output.contains("lineage: Input/output error"), "{output}");
@@ -217,7 +217,7 @@ fn failed_sync_of_commit_index_is_fatal() {
 #[ignore = "needs strace"]
 fn stalled_sync_of_commit_index_delays_no_write_but_eventually_stops_the_node() {
     // A node gives up on its disk after 20 s.
-    let mut cluster = start_with_lineage_fault("delay_enter=23s");
+    let mut cluster = start_with_lineage_fault(&ClusterSpec::SINGLE_NODE, "delay_enter=23s");
     let trace_path = cluster.directory().join("trace");
     let read_trace = || fs::read_to_string(&trace_path).unwrap_or_default();
     wait_for("the sync to begin", || read_trace().contains("fdatasync(").then_some(()));

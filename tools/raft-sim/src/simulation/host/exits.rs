@@ -101,6 +101,9 @@ impl Simulation {
                     || may_be_damaged
             }
             ExitReason::DiskStalled(_) => self.scenario.has_fault(Fault::SlowDisks),
+            ExitReason::ShutdownTimedOut => {
+                self.scenario.has_fault(Fault::SlowDisks) || self.scenario.has_fault(Fault::Pauses)
+            }
             _ => false,
         }
     }

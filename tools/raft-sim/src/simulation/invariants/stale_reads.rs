@@ -99,14 +99,9 @@ impl Simulation {
         Ok(())
     }
 
-    /// Raises the floor to everything that a process knew when it stopped on request. One that runs
-    /// out of time, because of its disk, ends like a crash.
+    /// Raises the floor to everything that a process knew when it stopped cleanly.
     pub(crate) fn record_clean_stop(&mut self, host_id: usize) {
         let host = &mut self.hosts[host_id];
-        let elapsed = host.server.as_ref().and_then(|server| server.shutdown_elapsed());
-        if elapsed >= Some(host.config.cluster.shutdown_timeout) {
-            return;
-        }
         let (floor, known) = (&mut host.read_floor, host.process.commit_knowledge);
         floor.served = floor.served.max(known.applied);
         floor.stored = floor.stored.max(known.stored.min(known.applied));
