@@ -143,7 +143,7 @@ impl StatusRole {
 pub enum StorageKind {
     /// In files that are synced before anything is acknowledged.
     Synced = 0,
-    /// In files that are never synced. A power loss may destroy acknowledged data.
+    /// In files that are never synced, or are on tmpfs. A power loss may destroy acknowledged data.
     Unsynced = 1,
     /// In memory. A restart loses everything.
     Memory = 2,

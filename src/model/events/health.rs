@@ -68,6 +68,9 @@ text_enum! {
         DiskBad = "disk_bad",
         /// The node runs with `Sync = none`, so a power failure may lose acknowledged writes.
         SyncNone = "sync_none",
+        /// The node's data directory, or a part of it, is on tmpfs or ramfs, so a restart of the host
+        /// loses the data. A node on a loopback address only warns of this.
+        FilesInMemory = "files_in_memory",
 
         // Data integrity
         /// Nodes report different state hashes at the same log index. The cause is a bug or faulty

@@ -54,8 +54,8 @@ pub use self::clients::ClientIdentity;
 pub use self::clients::{AuthorizeError, ClientRead, Clients, Denial, RequestError, Requester};
 use self::consensus::RaftHandle;
 pub use self::consensus::{
-    AuditedChange, ChangeSubject, ClientId, DownloadKind, DriverOutput, FatalError, Job, JobReport,
-    NodeEvent, NodeLimits, NodeMetadata, Overload, PeerMetrics,
+    AuditedChange, ChangeSubject, ClientId, DownloadKind, DriverOutput, DurabilityRisk, FatalError,
+    Job, JobReport, NodeEvent, NodeLimits, NodeMetadata, Overload, PeerMetrics,
 };
 use self::execution::JobScheduler;
 use self::flow::FlowControl;

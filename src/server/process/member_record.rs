@@ -21,10 +21,6 @@ use super::startup::StartOptions;
 use crate::bootstrap::{BootstrapMode, HOLD_ADVICE};
 use crate::data::directory::{DataDirectory, absolute_data_path};
 
-/// ramfs and tmpfs.
-const IN_MEMORY_FILE_SYSTEMS: [FileSystemType; 2] =
-    [FileSystemType(0x8584_58f6), FileSystemType(0x0102_1994)];
-
 const RECORD_TEXT: &str = "This node has been a member of a cluster. If its data directory is \
                            empty, it bootstraps no other until you run `raft-ctl bootstrap`.\n";
 
@@ -239,7 +235,7 @@ fn may_share_volume(base: &Path, data: &Path, config_file: Option<&Path>) -> boo
 /// Whether `path` is, or would be created, on a file system that a reboot clears.
 fn is_in_memory(path: &Path) -> bool {
     let file_system = path.ancestors().find_map(|path| FileSystemType::of(path).ok());
-    file_system.is_some_and(|file_system| IN_MEMORY_FILE_SYSTEMS.contains(&file_system))
+    file_system.is_some_and(FileSystemType::is_in_memory)
 }
 
 #[cfg(test)]

@@ -27,6 +27,8 @@ impl FileSystemType {
     /// Also virtiofs, with which virtual machines share folders.
     const FUSE: FileSystemType = FileSystemType(0x6573_5546);
     pub(super) const OVERLAY: FileSystemType = FileSystemType(0x794c_7630);
+    const RAMFS: FileSystemType = FileSystemType(0x8584_58f6);
+    const TMPFS: FileSystemType = FileSystemType(0x0102_1994);
     pub(crate) const XFS: FileSystemType = FileSystemType(0x5846_5342);
 
     /// The type of the file system that holds `path`.
@@ -44,7 +46,13 @@ impl FileSystemType {
         let DirectoryLayout { root, log, snapshots, .. } = DirectoryLayout::new(directory);
         let types = [log, root, snapshots].map(|path| FileSystemType::of(&path));
         let unsupported = types.into_iter().flatten().filter(|kind| kind.warning().is_some());
-        unsupported.min_by_key(|kind| kind.depends_on_backing())
+        unsupported.min_by_key(|kind| (!kind.is_in_memory(), kind.depends_on_backing()))
+    }
+
+    /// Whether a restart of the host loses all files, even synced ones.
+    #[must_use]
+    pub fn is_in_memory(self) -> bool {
+        [FileSystemType::RAMFS, FileSystemType::TMPFS].contains(&self)
     }
 
     /// Whether this type only passes files on, so that its safety depends on what is behind it.
@@ -65,8 +73,8 @@ impl FileSystemType {
             FileSystemType(0xff53_4d42 | 0x517b | 0xfe53_4d42) => ("SMB", NETWORK_REASON),
             FileSystemType(0x6969) => ("NFS", NETWORK_REASON),
             FileSystemType(0x0102_1997) => ("9P", NETWORK_REASON),
-            FileSystemType(0x8584_58f6) => ("ramfs", IN_MEMORY_REASON),
-            FileSystemType(0x0102_1994) => ("tmpfs", IN_MEMORY_REASON),
+            FileSystemType::RAMFS => ("ramfs", IN_MEMORY_REASON),
+            FileSystemType::TMPFS => ("tmpfs", IN_MEMORY_REASON),
             FileSystemType::OVERLAY => ("overlayfs", OVERLAY_REASON),
             FileSystemType::FUSE => ("FUSE", FUSE_REASON),
             _ => return None,

@@ -113,6 +113,7 @@ pub fn setup<D: Disk>(
         cluster: storage.cluster,
         epoch: storage.epoch,
         storage: StorageKind::Synced,
+        durability_risk: None,
         election_timeout: config.election_timeout,
         log_bytes: storage.log_bytes,
         segment_count: 1,

@@ -38,6 +38,15 @@ use self::staleness::ProcessPause;
 pub(crate) use self::tokens::{INTERNAL_REQUEST_ID, PREFERRED_TRANSFER_ID, TokenKind};
 pub(crate) use self::waiter::Waiter;
 
+/// Why a node with file storage is unhealthy: a power failure may lose acknowledged writes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DurabilityRisk {
+    /// raft.ini sets `Sync = none`.
+    SyncNone,
+    /// A part of the data directory is on tmpfs or ramfs.
+    FilesInMemory,
+}
+
 /// Properties of a node that are fixed while it runs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeMetadata {
@@ -58,6 +67,7 @@ pub struct NodeMetadata {
     pub epoch: Epoch,
     /// How the log is stored.
     pub storage: StorageKind,
+    pub durability_risk: Option<DurabilityRisk>,
     pub election_timeout: Duration,
     /// The size of the log on disk at startup.
     pub log_bytes: u64,

@@ -11,12 +11,11 @@ use raft_consensus::Input;
 use raft_model::events::{HealthCode, LogEvent, RoleChangeReason};
 use raft_model::{Index, Time};
 use raft_storage::{NoFreeInodesError, StorageError};
-use raft_wire::StorageKind;
 
 use super::Log;
 use super::log_queue::{SLOW_SYNC_THRESHOLD, STALL_TIMEOUT};
 use crate::driver::consensus::{
-    FatalError, HealthProblem, NodeEvent, Outbox, RaftHandle, earliest,
+    DurabilityRisk, FatalError, HealthProblem, NodeEvent, Outbox, RaftHandle, earliest,
 };
 
 /// Commits count as stalled once a leader has committed nothing for
@@ -244,7 +243,15 @@ impl Log {
 }
 
 pub(crate) fn sync_problem(consensus: &RaftHandle) -> Option<HealthProblem> {
-    let message = "writes aren't synced: some may be lost on power loss";
-    (consensus.metadata().storage == StorageKind::Unsynced)
-        .then(|| (HealthCode::SyncNone, message.to_owned()))
+    let (code, message) = match consensus.metadata().durability_risk? {
+        DurabilityRisk::SyncNone => {
+            (HealthCode::SyncNone, "writes aren't synced: some may be lost on power loss")
+        }
+        DurabilityRisk::FilesInMemory => (
+            HealthCode::FilesInMemory,
+            "the data directory is on tmpfs or ramfs, so a restart of the host loses its data: \
+             stop the node, and move the directory to a disk",
+        ),
+    };
+    Some((code, message.to_owned()))
 }

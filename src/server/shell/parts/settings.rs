@@ -3,13 +3,15 @@
 use std::time::Duration;
 
 use raft_model::{Boot, ClusterId, Epoch, Member, NodeId};
-use raft_ops::config::{Config, IniSettings, StorageClass, SyncPolicy};
+use raft_ops::config::{
+    Config, IniSettings, NodeConfig, StorageClass, SyncPolicy, is_loopback_host,
+};
 use raft_storage::FileSystemType;
 use raft_wire::{MAX_BULK_FRAME_BYTES, StorageKind};
 
 use super::phase::NodePhase;
 use crate::connections::handshake::LocalNode;
-use crate::driver::{Driver, NodeLimits, NodeMetadata, SnapshotPolicy};
+use crate::driver::{Driver, DurabilityRisk, NodeLimits, NodeMetadata, SnapshotPolicy};
 use crate::memory::MemoryLimit;
 
 /// The maximum number of unacknowledged `AppendEntries` messages per member.
@@ -137,11 +139,40 @@ impl NodeSettings {
             cluster_name: local_node.cluster_name.clone(),
             cluster,
             epoch,
-            storage: storage_kind(&self.ini.config),
+            storage: self.storage_kind(),
+            durability_risk: self.durability_risk(node),
             election_timeout: self.ini.config.cluster.election_timeout,
             log_bytes,
             segment_count: u32::try_from(segment_count).unwrap_or(u32::MAX),
         }
+    }
+
+    fn storage_kind(&self) -> StorageKind {
+        match (self.config().cluster.storage_class, self.config().storage.sync) {
+            (StorageClass::Memory, _) => StorageKind::Memory,
+            (StorageClass::File, SyncPolicy::Always) if !self.has_files_in_memory() => {
+                StorageKind::Synced
+            }
+            (StorageClass::File, _) => StorageKind::Unsynced,
+        }
+    }
+
+    /// A node that only its own host can reach may be an experiment in /tmp, so it only warns of
+    /// files in memory.
+    fn durability_risk(&self, node: Option<&NodeConfig>) -> Option<DurabilityRisk> {
+        let is_local = node.is_some_and(|node| {
+            is_loopback_host(&node.host) && is_loopback_host(&node.listen_address().host)
+        });
+        if self.has_files_in_memory() && !is_local {
+            return Some(DurabilityRisk::FilesInMemory);
+        }
+        let has_files = self.config().cluster.storage_class == StorageClass::File;
+        (has_files && self.config().storage.sync == SyncPolicy::None)
+            .then_some(DurabilityRisk::SyncNone)
+    }
+
+    fn has_files_in_memory(&self) -> bool {
+        self.unsupported_file_system.is_some_and(FileSystemType::is_in_memory)
     }
 
     /// Returns the maximum number of entry bytes queued per connection. The core limits the bytes
@@ -180,13 +211,5 @@ impl NodeSettings {
             max_lag_bytes: snapshot.max_lag_size,
             stretches_intervals: self.ini.stretches_intervals,
         }
-    }
-}
-
-fn storage_kind(config: &Config) -> StorageKind {
-    match (config.cluster.storage_class, config.storage.sync) {
-        (StorageClass::Memory, _) => StorageKind::Memory,
-        (StorageClass::File, SyncPolicy::Always) => StorageKind::Synced,
-        (StorageClass::File, SyncPolicy::None) => StorageKind::Unsynced,
     }
 }

@@ -63,9 +63,18 @@ impl TestVolume {
 
     /// Mounts a tmpfs at `path`. It can be filled, but not frozen or shut down.
     pub fn mount_tmpfs(path: &Path, size_mib: u64) -> TestVolume {
+        TestVolume::mount_in_memory(path, &["-t", "tmpfs", "-o", &format!("size={size_mib}m")])
+    }
+
+    /// Mounts a ramfs at `path`. It has no size limit, so it must not be filled.
+    pub fn mount_ramfs(path: &Path) -> TestVolume {
+        TestVolume::mount_in_memory(path, &["-t", "ramfs"])
+    }
+
+    fn mount_in_memory(path: &Path, options: &[&str]) -> TestVolume {
         fs::create_dir_all(path).expect("failed to create the mount point");
-        let options = ["-t", "tmpfs", "-o", &format!("size={size_mib}m"), "raft-test"];
-        let is_mounted = run_quietly(Command::new("mount").args(options).arg(path));
+        let is_mounted =
+            run_quietly(Command::new("mount").args(options).arg("raft-test").arg(path));
         assert!(is_mounted, "this test needs root, with the right to mount a file system");
         TestVolume { mount_point: path.to_owned() }
     }

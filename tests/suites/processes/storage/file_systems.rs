@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::Command;
 
 use raft_test_cluster::harness::{
-    Cluster, ClusterSpec, NO_LOG_RETENTION, TestVolume, assert_contains, copy_directory,
-    data_files, raft_command, run, wait_until,
+    Cluster, ClusterSpec, NO_LOG_RETENTION, TestVolume, assert_contains, binary_path,
+    copy_directory, data_files, isolated_command, raft_command, run, wait_until,
 };
 use rustix::process::Signal;
 
@@ -92,6 +92,7 @@ fn banner_and_status_warn_of_unsupported_file_system() {
     for command in ["status", "status --json", "health"] {
         assert_contains(&cluster.ctl(command), &[warning]);
     }
+    assert_contains(&cluster.ctl("status --json"), &[r#""storage":"unsynced""#]);
     cluster.node(1).wait_for_output(warning);
     cluster.node(1).kill();
     let mut command = raft_command();
@@ -100,6 +101,55 @@ fn banner_and_status_warn_of_unsupported_file_system() {
     supervisor.wait_for_output(&format!("warning: {warning}"));
     supervisor.signal(Signal::TERM);
     supervisor.wait();
+}
+
+/// Starts node 1 with an address that isn't loopback, in a network of its own. Returns the output
+/// of `health` and of `status`.
+fn health_and_status_with_real_address(cluster: &mut Cluster) -> (String, String) {
+    let (host, _) = cluster.address(1);
+    let config = cluster.config();
+    cluster.replace_in_config(&host.to_string(), "10.0.0.1");
+    let script = r#"ip link set lo up && ip address add 10.0.0.1 dev lo && exec "$0" "$@""#;
+    cluster.start_node_with_wrapper(1, &["unshare", "--net", "sh", "-c", script]);
+    cluster.node(1).wait_for_output("listening");
+    let pid = cluster.node(1).pid().as_raw_pid().to_string();
+    let ctl = |line: &str| {
+        let mut command = isolated_command("nsenter".as_ref());
+        command.args(["--net", "--target", &pid]).arg(binary_path("raft-ctl"));
+        run(command.arg("--config").arg(cluster.config_path()).args(line.split(' ')))
+    };
+    ctl("wait --leader --timeout 1m").expect_code(0);
+    let outputs = (ctl("health --json").stdout, ctl("status --json").stdout);
+    cluster.node(1).kill();
+    fs::write(cluster.config_path(), config).unwrap();
+    outputs
+}
+
+#[test]
+#[ignore = "needs root"]
+fn node_with_real_address_is_unhealthy_if_any_of_its_files_are_in_memory() {
+    for (part, mount) in [
+        ("", TestVolume::mount_tmpfs as fn(&Path, u64) -> TestVolume),
+        ("snapshots", |path, _| TestVolume::mount_ramfs(path)),
+    ] {
+        let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
+        let _volume = mount(&cluster.data_directory(1).join(part), 96);
+        let (health, status) = health_and_status_with_real_address(&mut cluster);
+        assert_contains(&health, &[r#""healthy":false"#, r#""code":"files_in_memory""#]);
+        assert!(!health.contains("sync_none"), "{health}");
+        assert_contains(&status, &[r#""storage":"unsynced""#]);
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn in_memory_storage_does_not_depend_on_the_file_system() {
+    let extra_settings = "StorageClass = InMemoryStorage";
+    let mut cluster = Cluster::new(&ClusterSpec { extra_settings, ..ClusterSpec::SINGLE_NODE });
+    let _volume = TestVolume::mount_tmpfs(&cluster.data_directory(1), 96);
+    let (health, status) = health_and_status_with_real_address(&mut cluster);
+    assert_contains(&health, &[r#""healthy":true"#]);
+    assert_contains(&status, &[r#""storage":"memory""#]);
 }
 
 #[test]
