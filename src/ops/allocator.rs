@@ -13,22 +13,30 @@
 //! mimalloc also requests transparent huge pages for its arenas, and assumes that they are 2 MiB.
 //! On Arm they are 32 MiB with 16 KiB kernel pages, and 512 MiB with 64 KiB kernel pages. The
 //! process would grow in steps of that size, so huge pages are disabled on such hosts.
+//!
+//! `ulimit -v` and `ulimit -d` count an arena in full, so one of mimalloc's usual 1 GiB could leave
+//! nothing for thread stacks and log segments. Under such a limit, the arenas start small.
 
 use std::ffi::{c_int, c_long};
 use std::fs::File;
 use std::io::Read;
 
 use mimalloc::MiMalloc;
+use rustix::process::{Resource, getrlimit};
 
-/// `mi_option_purge_delay` and `mi_option_arena_max_object_size` in `mimalloc.h`. The mimalloc crate
-/// has no constants for them.
+/// `mi_option_purge_delay`, `mi_option_arena_reserve` and `mi_option_arena_max_object_size` in
+/// `mimalloc.h`. The mimalloc crate has no constants for them.
 const PURGE_DELAY: c_int = 15;
+const ARENA_RESERVE: c_int = 23;
 const ARENA_MAX_OBJECT_SIZE: c_int = 45;
 
 const MAX_PURGE_DELAY_MILLIS: c_long = 100;
 
 /// The largest block that may come from an arena: 16 MiB.
 const MAX_ARENA_BLOCK_KIB: c_long = 16 << 10;
+
+/// The size of the first arenas under a limit on mappings: 32 MiB. Later ones grow with the heap.
+const SMALL_ARENA_KIB: c_long = 32 << 10;
 
 /// `MI_UNIX_LARGE_PAGE_SIZE` in mimalloc, and the corresponding base page size.
 const EXPECTED_HUGE_PAGE_BYTES: u64 = 2 << 20;
@@ -69,8 +77,8 @@ fn lower_option(option: c_int, max_value: c_long) {
     }
 }
 
-/// Makes a program call `limit_huge_pages` before `main`. Rust's runtime allocates before `main`
-/// runs, which could already fault in a huge page.
+/// Makes a program call `prepare_first_allocation` before `main`. Rust's runtime allocates before
+/// `main` runs, which reserves an arena and could already fault in a huge page.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! limit_huge_pages_at_start {
@@ -79,12 +87,22 @@ macro_rules! limit_huge_pages_at_start {
         // runtime.
         #[used]
         #[unsafe(link_section = ".init_array")]
-        static LIMIT_HUGE_PAGES: extern "C" fn() = $crate::allocator::limit_huge_pages;
+        static PREPARE_ALLOCATOR: extern "C" fn() = $crate::allocator::prepare_first_allocation;
     };
 }
 
-/// Turns transparent huge pages off if they are larger than mimalloc assumes. It must not allocate.
-pub extern "C" fn limit_huge_pages() {
+/// Limits the size of huge pages and arenas. It must not allocate.
+// Inlined, so that a program without this allocator needn't link it.
+#[inline]
+pub extern "C" fn prepare_first_allocation() {
+    limit_huge_pages();
+    if [Resource::As, Resource::Data].into_iter().any(|limit| getrlimit(limit).current.is_some()) {
+        lower_option(ARENA_RESERVE, SMALL_ARENA_KIB);
+    }
+}
+
+/// Turns transparent huge pages off if they are larger than mimalloc assumes.
+fn limit_huge_pages() {
     let is_too_large = match huge_page_bytes() {
         Some(bytes) => bytes > EXPECTED_HUGE_PAGE_BYTES,
         // If the huge page size is unknown, infer it from the base page size.

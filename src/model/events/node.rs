@@ -314,6 +314,8 @@ events! {
         MessageDropped "message_dropped" Debug RAFT [peer, reason: safe, repeated] recorded;
         /// The file descriptor limit (`LimitNOFILE`) is too low for `MaxConnections`.
         FewDescriptors "few_descriptors" Warn [detail: safe];
+        /// `ulimit -v` or `ulimit -d` is too low for [`MaxMemory`](limits.md#memory).
+        MaxMemoryLowered "max_memory_lowered" Warn [detail: safe];
         /// The node has rejected a client because of its connection limit.
         ClientsFull "clients_full" Warn WIRE [repeated];
         /// The operating system has no file descriptor or memory for another connection.

@@ -25,6 +25,7 @@ use super::certificates::{self, CERTIFICATE_CHECK_INTERVAL, CertificateCheck, Ce
 use super::cut_off::CutOff;
 use super::directory_watcher::DirectoryWatcher;
 use super::fd_limit::clamp_max_connections;
+use super::memory_rlimit::MemoryRlimit;
 use super::signals::{EmbeddedRequest, Signals};
 use super::threads::{ReportSender, WorkerThreads};
 use crate::connections::connection::ConnectionId;
@@ -415,8 +416,12 @@ impl EventLoop {
             }
         };
         let mut settings = NodeSettings::new(loaded.node_settings(*local_id));
-        fit_to_host(&mut settings, *nodes_on_host);
+        let memory_rlimit = MemoryRlimit::find(self.server.config().storage.segment_size);
+        let memory_warning = fit_to_host(&mut settings, *nodes_on_host, memory_rlimit);
         if self.server.reload(settings, credentials) {
+            if let Some(warning) = memory_warning {
+                self.server.logger.log(LogEvent::MaxMemoryLowered, &warning);
+            }
             (self.resources.reload.certificate_watcher, self.resources.reload.certificate_check) =
                 (watcher, None);
         }
@@ -458,10 +463,16 @@ impl EventLoop {
     }
 }
 
-/// Adapts the settings to the open file limit and to the host's memory.
-pub(super) fn fit_to_host(settings: &mut NodeSettings, nodes_on_host: u64) {
+/// Adapts the settings to the limits of the process and to the host's memory. Returns a warning if a
+/// limit of the process has lowered `MaxMemory`.
+pub(super) fn fit_to_host(
+    settings: &mut NodeSettings,
+    nodes_on_host: u64,
+    memory_rlimit: Option<MemoryRlimit>,
+) -> Option<String> {
     settings.fd_warning = clamp_max_connections(&mut settings.ini.config.client);
     settings.ini.max_memory = memory::effective_limit(settings.ini.max_memory, nodes_on_host);
+    memory_rlimit?.clamp(&mut settings.ini.max_memory)
 }
 
 /// Returns the time since the host booted. This clock keeps running while the host is suspended, so

@@ -7,6 +7,7 @@ mod directory_watcher;
 pub(super) mod event_loop;
 pub(super) mod fd_limit;
 mod member_record;
+mod memory_rlimit;
 pub(super) mod misplaced_data;
 pub(super) mod signals;
 pub(super) mod startup;

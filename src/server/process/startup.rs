@@ -19,6 +19,7 @@ use super::certificates::{self, CertificateWatcher};
 use super::directory_watcher::DirectoryWatcher;
 use super::event_loop::{self, EventLoop, ReloadState};
 use super::member_record;
+use super::memory_rlimit::MemoryRlimit;
 use super::misplaced_data::MisplacedDataSearch;
 use super::signals::Signals;
 use super::startup_monitor::{StartupActivity, run_monitored};
@@ -219,7 +220,7 @@ fn build_event_loop(
         return Err(ExitReason::Configuration(message));
     };
     let mut service_manager = prepare_process(options.settings.config(), &signals)?;
-    event_loop::fit_to_host(&mut options.settings, options.nodes_on_host);
+    fit_settings(&mut options)?;
     let certificate_watcher =
         CertificateWatcher::new(options.settings.ini.tls.clone(), options.local_id, Time::ZERO);
     let credentials = certificates::load_credentials(
@@ -267,6 +268,19 @@ fn build_event_loop(
     );
     server.start(data_dir)?;
     Ok(EventLoop { resources, server, directory_watcher })
+}
+
+/// Adapts the settings to the host. A warning comes before the data is loaded, which may be too large
+/// for the limit.
+fn fit_settings(options: &mut StartOptions) -> Result<(), ExitReason> {
+    let memory_rlimit = MemoryRlimit::find(options.settings.config().storage.segment_size);
+    memory_rlimit.map_or(Ok(()), MemoryRlimit::check).map_err(ExitReason::Configuration)?;
+    let warning =
+        event_loop::fit_to_host(&mut options.settings, options.nodes_on_host, memory_rlimit);
+    if let Some(detail) = warning {
+        log_event!(LogEvent::MaxMemoryLowered; detail);
+    }
+    Ok(())
 }
 
 /// Sets up the service manager, the file descriptor limit and two signal handlers.

@@ -64,3 +64,44 @@ fn memory_limit_rejects_writes_but_allows_deletes_restart_and_reload() {
         acked_writes.count() == 20
     });
 }
+
+fn start_under_ulimit(cluster: &mut Cluster, flag: &str, mebibytes: u64) {
+    let script = format!(r#"ulimit {flag} {} && exec "$0" "$@""#, mebibytes << 10);
+    cluster.start_node_with_wrapper(1, &["sh", "-c", &script]);
+}
+
+#[test]
+fn node_under_ulimit_rejects_writes_instead_of_aborting() {
+    for (flag, mebibytes, settings) in [("-d", 320, ""), ("-v", 1420, "MaxMemory = 4GiB")] {
+        let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
+        cluster.replace_in_config("[Storage]", &format!("[Storage]\n{settings}"));
+        start_under_ulimit(&mut cluster, flag, mebibytes);
+        let (mut client, value) = (cluster.client(), "v".repeat(900_000));
+        client.put_until_acked("greeting", "hello");
+        // A reload must not bring back the limit of the host.
+        cluster.node(1).signal(Signal::HUP);
+        cluster.node(1).wait_for_output("reloaded");
+        let is_rejected = |number| {
+            assert!(cluster.node(1).is_running(), "{}", cluster.node(1).output());
+            client.put(&format!("key-{number}"), &value) == WriteOutcome::Rejected
+        };
+        assert!((0..mebibytes).any(is_rejected), "ulimit {flag}");
+        assert_contains(&cluster.try_ctl("health --json").stdout, &["\"code\":\"memory_"]);
+        assert_contains(&cluster.node(1).output(), &[&format!("`ulimit {flag}`"), "MaxMemory"]);
+        cluster.ctl("snapshot trigger");
+        cluster.node(1).kill();
+        start_under_ulimit(&mut cluster, flag, mebibytes);
+        cluster.wait_for_leader();
+        assert_eq!(cluster.client().get("key-0"), Some(value));
+    }
+}
+
+#[test]
+fn node_does_not_start_under_too_low_ulimit() {
+    for (flag, mebibytes, unit_key) in [("-d", 128, "LimitDATA"), ("-v", 1024, "LimitAS")] {
+        let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
+        start_under_ulimit(&mut cluster, flag, mebibytes);
+        cluster.node(1).expect_exit(78, &[&format!("`ulimit {flag}`"), unit_key, "at least"]);
+        assert!(!cluster.data_directory(1).exists());
+    }
+}
