@@ -47,6 +47,8 @@ impl EntryKind {
     /// A [`ClockOffset`](super::ClockOffset), which gives the surrounding entries a wall-clock
     /// time.
     pub const CLOCK: EntryKind = EntryKind(9);
+    /// Records whether the cluster has a continuous backup.
+    pub const ARCHIVER: EntryKind = EntryKind(10);
 
     /// The name that `raft-ctl log` shows. `None` for a kind that a newer version added.
     #[must_use]
@@ -62,6 +64,7 @@ impl EntryKind {
             EntryKind::PERMISSIONS => "permissions",
             EntryKind::USER_COMMAND => "user_command",
             EntryKind::CLOCK => "clock",
+            EntryKind::ARCHIVER => "archiver",
             EntryKind(_) => return None,
         })
     }

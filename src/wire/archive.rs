@@ -28,7 +28,8 @@ pub struct ArchiverStatus {
 #[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ArchiveState {
-    /// Whether the node's raft.ini sets `MaxArchiveAge`.
+    /// Whether the node needs no further setting to notice a missing archiver after a restart: its
+    /// raft.ini sets `MaxArchiveAge`, or the feature level lets the cluster remember the archiver.
     pub is_configured: bool,
     /// The time since the archive last contained all committed entries. `None` if no archiver has
     /// reported to the node.

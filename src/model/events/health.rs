@@ -125,8 +125,8 @@ text_enum! {
         /// last two days.
         BackupOld = "backup_old",
         /// The archive lags by more than `MaxArchiveAge`, or its files haven't been checked for
-        /// max(`MaxArchiveAge`, 1 minute). If `MaxArchiveAge` is set, a restarted leader also
-        /// reports this until it hears from the archiver.
+        /// max(`MaxArchiveAge`, 1 minute). A restarted leader waits at most a minute for the
+        /// archiver, and not at all unless the archive was up to date.
         ArchiveOld = "archive_old",
         /// The archive can't restore the current state: a file is missing or corrupt, entries are
         /// missing, or the backup storage is full.

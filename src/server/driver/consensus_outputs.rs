@@ -111,6 +111,8 @@ impl Driver {
                 self.install_snapshot(snapshot, resets_log)
             }
             Output::Compact { max_index, preferred_index } => {
+                // The state may have changed in this iteration.
+                log.load_archiver_record(consensus, replica.common_state());
                 log.compact(max_index, preferred_index, snapshots.max_lag_bytes(consensus.now()));
             }
             Output::RetainSnapshots(keep) => snapshots.retain_snapshots(log.files(), keep),

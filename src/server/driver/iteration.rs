@@ -65,6 +65,7 @@ impl Driver {
             self.process_consensus_outputs();
             if !self.consensus.has_output() && !self.step() {
                 self.replica.check_backlog(&mut self.consensus);
+                self.log.load_archiver_record(&self.consensus, self.replica.common_state());
                 break;
             }
         }
@@ -224,6 +225,7 @@ impl Driver {
                 self.snapshots.schedule().is_due(self.consensus.raft().log_time());
             self.replica.propose_checkpoint(&mut self.consensus, &mut self.log, is_snapshot_due);
             if self.capacity.check_log_space(&self.consensus, &self.log, &self.snapshots).is_ok() {
+                self.log.propose_archiver_record(&mut self.consensus, self.replica.common_state());
                 self.replica.record_idle_time(&mut self.consensus);
             }
         }

@@ -53,7 +53,7 @@ impl Driver {
         self.flow.fix_window(Load { bytes, entries });
     }
 
-    pub(crate) const fn set_max_archive_age(&mut self, max_age: MaxArchiveAge) {
+    pub fn set_max_archive_age(&mut self, max_age: MaxArchiveAge) {
         self.log.set_max_archive_age(max_age);
     }
 

@@ -24,6 +24,7 @@ use std::sync::Arc;
 use bytes::{BufMut, BytesMut};
 use raft_model::{Bootstrap, DecodeError, EntryKind, EntryRef, LogId, LogTime};
 
+use super::archiver::ArchiverRecord;
 use super::checkpoint::{Checkpoint, CheckpointReport, FEATURE_LEVEL, FeatureLevel};
 use super::command::{CLOSE_SESSION, Envelope, OPEN_SESSION, SessionHeader};
 use super::custom::split_command;
@@ -123,6 +124,7 @@ enum DecodedEntry<'a, M: RawMachine> {
     Permissions(PermissionChange<'a>),
     Checkpoint(Checkpoint),
     FeatureLevel(u32),
+    Archiver(Option<ArchiverRecord>),
 }
 
 /// A command that has passed stateless validation.
@@ -170,6 +172,7 @@ impl<'a, M: RawMachine> DecodedEntry<'a, M> {
                 }
                 DecodedEntry::FeatureLevel(level)
             }
+            EntryKind::ARCHIVER => DecodedEntry::Archiver(ArchiverRecord::decode_entry(payload)?),
             kind => return Err(ApplyError::NewerKind { id, kind }.into()),
         })
     }
@@ -231,6 +234,10 @@ impl<M: RawMachine> ReplicatedState<M> {
             }
             // A level may be proposed twice, and the feature level never decreases.
             DecodedEntry::FeatureLevel(_) => ApplyResult::Nothing,
+            DecodedEntry::Archiver(record) => {
+                self.common.archiver = record;
+                ApplyResult::Nothing
+            }
         })
     }
 

@@ -28,7 +28,7 @@ use super::fields::read_bounded_u8;
 /// - Level 13 adds separate limits for sessions with keys, other open sessions, and closed ones.
 ///   It also lets nodes reuse their log segments, and names the admin who changed users or roles,
 ///   or closed a session.
-/// - Level 14 adds revoked certificates.
+/// - Level 14 adds revoked certificates, and the record of the cluster's archiver.
 pub const FEATURE_LEVEL: u32 = 14;
 
 /// The first version of this program that supports [`FEATURE_LEVEL`]. A node that doesn't support the

@@ -1,6 +1,8 @@
 //! The state machine traits, and the state that every state machine has: sessions, users, settings and its hash.
 
 pub mod apply;
+#[doc(hidden)]
+pub mod archiver;
 pub mod checkpoint;
 pub mod command;
 mod context;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use raft_model::{DecodeError, Hash128, LogId, LogTime};
 
+use super::archiver::ArchiverRecord;
 use super::command::SessionHeader;
 use super::sessions::{SessionQuery, SessionState, SessionTable};
 use super::settings::Settings;
@@ -31,6 +32,9 @@ pub struct CommonState {
     /// The users and roles.
     #[doc(hidden)]
     pub permissions: Arc<Permissions>,
+    /// Set while the cluster expects an archiver.
+    #[doc(hidden)]
+    pub archiver: Option<ArchiverRecord>,
     /// The feature level of the cluster, which determines the commands that its log may contain.
     #[doc(hidden)]
     pub feature_level: u32,
@@ -190,14 +194,19 @@ impl CommonState {
     }
 
     /// The contribution to the state hash of the three elements in a snapshot header, which every
-    /// state has. The state hash is the sum of the hashes of all elements.
+    /// state has, and of the archiver's record. The state hash is the sum of the hashes of all
+    /// elements.
     pub(super) fn header_hash_sum(&self) -> u128 {
         let settings_hash =
             Hash128::element(SETTINGS_HASH_TAG).bytes(&self.settings.encode()).finish();
         let watermark_hash =
             Hash128::element(WATERMARK_HASH_TAG).u64(self.sessions.eviction_watermark().0).finish();
         let level_hash = Hash128::element(FEATURE_LEVEL_HASH_TAG).u32(self.feature_level).finish();
-        settings_hash.wrapping_add(watermark_hash).wrapping_add(level_hash)
+        let archiver_hash = self.archiver.map_or(0, ArchiverRecord::hash);
+        settings_hash
+            .wrapping_add(watermark_hash)
+            .wrapping_add(level_hash)
+            .wrapping_add(archiver_hash)
     }
 
     /// The contribution of the sessions, users and settings to the state hash.

@@ -5,6 +5,7 @@
 
 mod access;
 mod apply_budget;
+mod archiver;
 mod basic;
 mod cluster;
 mod custom_machine;

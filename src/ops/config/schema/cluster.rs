@@ -16,7 +16,7 @@ use crate::config::values;
 #[doc(hidden)]
 pub enum MaxArchiveAge {
     /// A default limit applies, but only once an archiver (the process that writes the continuous
-    /// backup) has reported to this process.
+    /// backup) has reported to the cluster.
     #[default]
     Unset,
     /// This limit applies from the moment the node starts.
@@ -108,7 +108,7 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<IniSettings>] = &[
     },
     KeySpec {
         name: "MaxArchiveAge",
-        default: KeyDefault::Absent("1m, once an archiver has reported since the node's start"),
+        default: KeyDefault::Absent("1m, once the cluster has had an archiver"),
         kind: ValueKind::Text {
             allowed: "off, or a duration from 10s",
             store: |ini, text| {
@@ -130,8 +130,9 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<IniSettings>] = &[
             },
         },
         doc: "The node reports the health reason `archive_old` when the [continuous \
-              backup](../how-to/backup.md#continuous-backup) is this far behind. Set this key if you run \
-              a continuous backup.",
+              backup](../how-to/backup.md#continuous-backup) is this far behind. With a duration, it \
+              expects an archiver even if none has ever reported. `off` makes the cluster forget its \
+              archiver.",
     },
     KeySpec {
         name: "ElectionTimeout",

@@ -150,6 +150,10 @@ impl RaftHandle {
         self.outbox.now.since(self.started_at)
     }
 
+    pub(crate) const fn started_at(&self) -> Time {
+        self.started_at
+    }
+
     pub(crate) const fn metadata(&self) -> &NodeMetadata {
         &self.metadata
     }

@@ -1,13 +1,19 @@
 //! Monitors the continuous backup. The archiver (`raft-ctl backup follow`) reports its progress to
 //! every node, so a node can detect when the reports stop, and retain the entries that aren't
-//! archived yet. Reports are kept only in memory, so a node assumes the worst until it receives the
-//! first one.
+//! archived yet.
+//!
+//! Reports are kept only in memory. The leader logs an [`ArchiverRecord`] when an archiver appears
+//! or is retired, and when its archive becomes old or recovers. A node relies on that record until
+//! it receives its first report. The record has no index or time, since keeping those current would
+//! make the log grow for ever.
 
 use std::time::Duration;
 
 use raft_model::events::HealthCode;
-use raft_model::{Index, Time};
+use raft_model::{EntryKind, Index, LogId, Time};
 use raft_ops::config::MaxArchiveAge;
+use raft_state::machine::archiver::{ARCHIVER_FEATURE_LEVEL, ArchiverRecord};
+use raft_state::machine::state::CommonState;
 use raft_wire::{ArchiveState, ArchiverStatus, HealthReason};
 
 use super::Log;
@@ -32,6 +38,13 @@ pub struct ArchiveMonitor {
     furthest: Option<ReceivedReport>,
     /// The latest report of a problem, until the problem is resolved.
     alarm: Option<ReceivedReport>,
+    /// The record in the applied state, unless it was restored from another cluster.
+    record: Option<ArchiverRecord>,
+    /// Whether the feature level allows a record.
+    can_record: bool,
+    /// The last record that this node has proposed.
+    proposed: LogId,
+    started_at: Time,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -67,6 +80,9 @@ impl ArchiveMonitor {
     }
 
     pub fn record_report(&mut self, now: Time, status: ArchiverStatus) {
+        if self.max_age == MaxArchiveAge::Off {
+            return;
+        }
         let incoming = ReceivedReport { received_at: now, status };
         let is_further = |current: ReceivedReport| {
             current.is_superseded_by(&incoming) || status.last >= current.status.last
@@ -90,22 +106,27 @@ impl ArchiveMonitor {
         }
     }
 
+    fn set_max_age(&mut self, max_age: MaxArchiveAge) {
+        self.max_age = max_age;
+        if max_age == MaxArchiveAge::Off {
+            self.forget_reports();
+        }
+    }
+
+    /// The last report of a retired archiver would otherwise bring its record back.
+    const fn forget_reports(&mut self) {
+        (self.freshest, self.furthest, self.alarm) = (None, None, None);
+    }
+
     /// The index after which the archiver may still need entries.
     pub fn retain_after(&self) -> Option<Index> {
         let archived_index = self.furthest.map(|report| report.status.last);
-        match self.max_age {
-            MaxArchiveAge::Off => None,
-            MaxArchiveAge::Unset => archived_index,
-            MaxArchiveAge::Limit(_) => archived_index.or(Some(Index::ZERO)),
-        }
+        archived_index.or(self.is_archive_expected().then_some(Index::ZERO))
     }
 
     /// Returns the health problems of the backup. `compacted` is the last entry that this node has
     /// discarded.
     pub fn health_reasons(&self, now: Time, compacted: Index) -> Vec<HealthReason> {
-        if self.max_age == MaxArchiveAge::Off {
-            return Vec::new();
-        }
         let mut reasons = Vec::new();
         let mut add_reason = |code, problem: &str, advice: &str| {
             let message = format!("the continuous backup {problem}: {advice}");
@@ -138,14 +159,24 @@ impl ArchiveMonitor {
         reasons
     }
 
+    fn is_archive_old(&self, now: Time) -> bool {
+        if let Some(freshest) = self.freshest {
+            return self.remaining_validity(freshest, now).is_zero();
+        }
+        // An archiver that was up to date gets time to find the restarted node.
+        let grace_period = self.age_limit().min(DEFAULT_MAX_AGE);
+        let is_excused = self.record.is_some_and(|record| !record.is_archive_old)
+            && now.since(self.started_at) < grace_period;
+        self.is_archive_expected() && !is_excused
+    }
+
     fn staleness_message(&self, now: Time) -> Option<String> {
-        let Some(freshest) = self.freshest else {
-            let problem = "hasn't been up to date since this node started";
-            return self.is_archive_expected().then(|| problem.to_owned());
-        };
-        if !self.remaining_validity(freshest, now).is_zero() {
+        if !self.is_archive_old(now) {
             return None;
         }
+        let Some(freshest) = self.freshest else {
+            return Some("hasn't been up to date since this node started".to_owned());
+        };
         Some(if freshest.archive_age(now) >= self.age_limit() {
             format!(
                 "hasn't been up to date for {} s or longer",
@@ -172,19 +203,63 @@ impl ArchiveMonitor {
     }
 
     const fn is_archive_expected(&self) -> bool {
-        matches!(self.max_age, MaxArchiveAge::Limit(_))
+        match self.max_age {
+            MaxArchiveAge::Off => false,
+            MaxArchiveAge::Unset => self.record.is_some(),
+            MaxArchiveAge::Limit(_) => true,
+        }
     }
 
     fn state(&self, now: Time) -> ArchiveState {
-        let freshest = self.freshest.filter(|_| self.max_age != MaxArchiveAge::Off);
-        let age = freshest.map(|report| report.archive_age(now));
-        ArchiveState { is_configured: self.max_age != MaxArchiveAge::Unset, age }
+        let age = self.freshest.map(|report| report.archive_age(now));
+        ArchiveState { is_configured: self.can_record || self.max_age != MaxArchiveAge::Unset, age }
     }
 }
 
 impl Log {
-    pub(crate) const fn set_max_archive_age(&mut self, max_age: MaxArchiveAge) {
-        self.archive.max_age = max_age;
+    pub(crate) fn set_max_archive_age(&mut self, max_age: MaxArchiveAge) {
+        self.archive.set_max_age(max_age);
+    }
+
+    /// Takes the archiver's record from the applied `state`.
+    pub(crate) fn load_archiver_record(&mut self, consensus: &RaftHandle, state: &CommonState) {
+        let archive = &mut self.archive;
+        let record = state.archiver.filter(|record| record.cluster == consensus.metadata().cluster);
+        if archive.record.is_some() && record.is_none() {
+            archive.forget_reports();
+        }
+        archive.record = record;
+        archive.can_record = state.feature_level() >= ARCHIVER_FEATURE_LEVEL;
+        archive.started_at = consensus.started_at();
+    }
+
+    /// Proposes a new record if the one in the applied `state` is out of date.
+    pub(crate) fn propose_archiver_record(
+        &mut self,
+        consensus: &mut RaftHandle,
+        state: &CommonState,
+    ) {
+        self.load_archiver_record(consensus, state);
+        let (archive, applied) = (&self.archive, state.applied());
+        // Otherwise the log may hold a later record than the state.
+        let is_record_latest =
+            consensus.leader_term() == Some(applied.term) && applied >= archive.proposed;
+        if !archive.can_record || !is_record_latest || consensus.is_stopping() {
+            return;
+        }
+        let has_archiver = archive.max_age != MaxArchiveAge::Off
+            && (archive.freshest.is_some() || archive.record.is_some());
+        let record = has_archiver.then(|| ArchiverRecord {
+            cluster: consensus.metadata().cluster,
+            is_archive_old: archive.is_archive_old(consensus.now()),
+        });
+        if record == archive.record {
+            return;
+        }
+        let payload = ArchiverRecord::encode_entry(record);
+        if let Some(index) = self.propose_internal(consensus, EntryKind::ARCHIVER, &payload) {
+            self.archive.proposed = LogId::new(applied.term, index);
+        }
     }
 
     /// Records the archiver's report, if the request has one, and returns the encoded archive
@@ -251,7 +326,7 @@ mod tests {
         assert_eq!(health_codes(&monitor, 1058), "", "the second archiver doesn't count");
         assert_eq!(health_codes(&monitor, 1060), "archive_old");
         assert!(monitor.health_reasons(at(1060), Index(71))[0].message.contains("will have a gap"));
-        monitor.max_age = MaxArchiveAge::Off;
+        monitor.set_max_age(MaxArchiveAge::Off);
         assert_eq!(health_codes(&monitor, 1060), "");
     }
 

@@ -8,7 +8,7 @@
 //! ```text
 //! key                                  value
 //! MANIFEST                             a `BookmarkManifest`
-//! HEADER                               the state machine's name and the header
+//! HEADER                               the state machine's name, the header and the archiver
 //! PERMISSIONS                          the users and roles, if there are any
 //! SESSION  name  0 (8)                 a session
 //! SESSION  name  seq (8, big-endian)   its cached response for that seq

@@ -102,7 +102,7 @@ impl<M: RawMachine> ReplicatedState<M> {
 }
 
 impl CommonState {
-    /// Appends the state machine's name and the header.
+    /// Appends the state machine's name, the header and the archiver's record.
     pub(super) fn put_header(&self, machine_name: Option<&str>, out: &mut Vec<u8>) {
         put_machine_name(machine_name, out);
         let CommonState { feature_level, applied, log_time, .. } = *self;
@@ -116,6 +116,9 @@ impl CommonState {
             settings: &settings,
         };
         SnapshotPart::Header(header).encode(out);
+        if let Some(record) = self.archiver {
+            SnapshotPart::Archiver(record).encode(out);
+        }
     }
 
     /// `None` if there are no users and roles.

@@ -16,6 +16,7 @@ use raft_model::DecodeError;
 
 use super::error::{LoadError, PartError, ensure_field};
 use super::part::{ImageHeader, ImageTrailer, LAYOUT, ResponseRecord, SessionRecord, SnapshotPart};
+use crate::machine::archiver::{ARCHIVER_FEATURE_LEVEL, ArchiverRecord};
 use crate::machine::checkpoint::FEATURE_LEVEL;
 use crate::machine::custom::{describe_machine, split_machine_name};
 use crate::machine::sessions::{
@@ -55,7 +56,7 @@ enum ExpectedPart {
     #[default]
     Name,
     Header,
-    /// The permissions, the sessions with their responses, or any later part.
+    /// The archiver, the permissions, the sessions with their responses, or any later part.
     Sessions,
     /// More state machine parts, or the trailer.
     Machine,
@@ -185,6 +186,9 @@ impl<M: RawMachine> ImageLoader<M> {
         };
         match (part, self.expected_part) {
             (SnapshotPart::Header(header), ExpectedPart::Header) => self.load_header(&header)?,
+            (SnapshotPart::Archiver(record), ExpectedPart::Sessions) => {
+                self.load_archiver(record)?
+            }
             (SnapshotPart::Permissions(encoded), ExpectedPart::Sessions) => {
                 self.load_permissions(encoded)?
             }
@@ -226,6 +230,18 @@ impl<M: RawMachine> ImageLoader<M> {
             ..CommonState::default()
         };
         self.expected_part = ExpectedPart::Sessions;
+        Ok(())
+    }
+
+    /// Loads the archiver's record. It comes once, and directly after the header.
+    fn load_archiver(&mut self, record: ArchiverRecord) -> Result<(), Error> {
+        let CommonState { archiver, permissions, feature_level, .. } = &mut self.state.common;
+        if archiver.is_some() || !permissions.is_empty() || self.counts.session_count > 0 {
+            return Err(PartError::OutOfOrder("part with the archiver").into());
+        }
+        let level = *feature_level;
+        ensure_field(level >= ARCHIVER_FEATURE_LEVEL, "feature level", level.into())?;
+        *archiver = Some(record);
         Ok(())
     }
 

@@ -2,13 +2,15 @@
 //! order:
 //!
 //! ```text
-//! [state machine name]  header  [permissions]  { session { response } }  { state machine part }  trailer
+//! [state machine name]  header  [archiver]  [permissions]  { session { response } }
+//! { state machine part }  trailer
 //! ```
 
 use std::time::Duration;
 
 use raft_model::{ByteReader, DecodeError, Index, LogId, LogTime, PutBytes};
 
+use crate::machine::archiver::ArchiverRecord;
 use crate::machine::fields::{
     MAX_COMMAND_BYTES, put_log_id, put_timeout, read_bounded_timeout, read_log_id,
     read_session_name,
@@ -29,12 +31,14 @@ const PERMISSIONS_TAG: u8 = 7;
 const OWNED_SESSION_TAG: u8 = 9;
 /// Precedes the tag of a session that has a nonce.
 const NONCE_TAG: u8 = 11;
+const ARCHIVER_TAG: u8 = 12;
 
 /// A snapshot part, borrowed from its encoding or from the state. Fields are declared in encoding
 /// order, except for a session's nonce.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum SnapshotPart<'a> {
     Header(ImageHeader<'a>),
+    Archiver(ArchiverRecord),
     /// The encoded users and roles, if there are any.
     Permissions(&'a [u8]),
     Session(SessionRecord<'a>),
@@ -44,7 +48,7 @@ pub(crate) enum SnapshotPart<'a> {
 }
 
 /// The header of an *image*, the content of a snapshot. It holds all state except the sessions, the
-/// users and the state machine's data.
+/// users, the archiver and the state machine's data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct ImageHeader<'a> {
     pub(crate) feature_level: u32,
@@ -105,6 +109,10 @@ impl<'a> SnapshotPart<'a> {
                 out.put_u64_le(header.eviction_watermark.0);
                 out.put_short_bytes(header.settings);
             }
+            SnapshotPart::Archiver(record) => {
+                out.put_u8(ARCHIVER_TAG);
+                record.encode(out);
+            }
             SnapshotPart::Permissions(encoded) => {
                 out.put_u8(PERMISSIONS_TAG);
                 out.put_long_bytes(encoded);
@@ -149,6 +157,7 @@ impl<'a> SnapshotPart<'a> {
         let mut reader = ByteReader::new(bytes);
         let part = match reader.u8("part")? {
             HEADER_TAG => SnapshotPart::Header(ImageHeader::decode(&mut reader)?),
+            ARCHIVER_TAG => SnapshotPart::Archiver(ArchiverRecord::decode(&mut reader)?),
             PERMISSIONS_TAG => SnapshotPart::Permissions(
                 reader.long_bytes("permissions", MAX_COMMAND_BYTES as u32)?,
             ),

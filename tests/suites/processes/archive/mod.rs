@@ -22,6 +22,8 @@ mod undo;
 mod upgrade;
 
 use std::fs;
+use std::io::{self, Write};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::SystemTime;
@@ -41,8 +43,9 @@ use rustix::process::Signal;
 use crate::gate::{Gate, redis_query};
 use crate::load::Load;
 
-/// The archiver prints this text once the nodes have responded to its first progress report.
-const FIRST_REPORT_MESSAGE: &str = "set MaxArchiveAge";
+/// The archiver prints this text once nodes below feature level 14 have responded to its first
+/// progress report.
+const FORGETFUL_CLUSTER_WARNING: &str = "set MaxArchiveAge";
 
 /// A public key for `age` encryption. Its private key is in `tests/data/versions/archive-1.tar.gz`.
 const AGE_RECIPIENT: &str = "age1ul60yk8v8sjcc9389082lsy9k0xcajc2up4jtxmgcu3wjrhvvy6qvpms5h";
@@ -222,6 +225,13 @@ fn replay_state_hash(data_dir: &Path, last_index: Index) -> Option<String> {
     (machine.applied().index == last_index).then(|| format!("{:032x}", machine.state_hash()))
 }
 
+/// Waits until the archiver has reported a complete archive, and the cluster has recorded that.
+fn wait_for_first_report(cluster: &Cluster) {
+    wait_until("the archiver's first report", || {
+        cluster.try_ctl("log dump --node 1 --type archiver").stdout.contains("is up to date")
+    });
+}
+
 /// Replaces the cluster with a new one that is restored from `file`.
 pub(crate) fn restore_cluster(cluster: &mut Cluster, file: &str) {
     for id in cluster.ids() {
@@ -241,7 +251,7 @@ fn cluster_destroyed_under_load_is_restored_with_same_state_hash() {
     let archive = Archive::local();
     let mut archiver = archive.start_archiver(&cluster, "");
     let load = Load::start_and_warm_up(&cluster);
-    archiver.wait_for_output(FIRST_REPORT_MESSAGE);
+    wait_for_first_report(&cluster);
     for _ in 0..2 {
         let leader = cluster.wait_for_leader();
         cluster.node(leader).kill();
@@ -372,7 +382,7 @@ fn all_nodes_retain_entries_for_slow_archiver() {
     let mut cluster = Cluster::start_and_elect(&ClusterSpec::STABLE_LEADER);
     let archive = Archive::local();
     let mut archiver = archive.start_archiver(&cluster, "");
-    archiver.wait_for_output(FIRST_REPORT_MESSAGE);
+    wait_for_first_report(&cluster);
     archiver.freeze();
     // Two snapshots cover whole log segments, which the nodes would otherwise remove.
     for _ in 0..4 {
@@ -452,6 +462,31 @@ fn health_fails_until_archiver_reports_or_max_archive_age_is_off() {
 }
 
 #[test]
+fn cluster_remembers_archiver_but_its_restored_copy_does_not() {
+    let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
+    let http = format!("{}:{}", cluster.address(1).0, cluster.allocate_port());
+    cluster.append_config(&format!("Http = {http}"));
+    cluster.start_all();
+    let has_archiver = |cluster: &Cluster| {
+        cluster.client().put_until_acked("key", "value");
+        let mut stream = TcpStream::connect(&http).unwrap();
+        stream.write_all(b"GET /metrics HTTP/1.1\r\nConnection: close\r\n\r\n").unwrap();
+        io::read_to_string(stream).unwrap().contains("\nraft_archive_age_seconds ")
+    };
+    assert!(!has_archiver(&cluster));
+    let mut archiver = Archive::local().with_short_interval().start_archiver(&cluster, "");
+    wait_for_first_report(&cluster);
+    archiver.kill();
+    assert!(!archiver.output().contains(FORGETFUL_CLUSTER_WARNING));
+    cluster.ctl("snapshot save backup.snap");
+    cluster.node(1).kill();
+    cluster.start_node(1);
+    assert!(has_archiver(&cluster));
+    restore_cluster(&mut cluster, "backup.snap");
+    assert!(!has_archiver(&cluster));
+}
+
+#[test]
 fn leader_without_quorum_does_not_refresh_archive_age() {
     let settings = "CheckQuorum = False\nMaxArchiveAge = 10s";
     let mut cluster = Cluster::start_and_elect(&ClusterSpec {
@@ -479,7 +514,10 @@ fn archiver_needs_only_backup_privilege() {
     let archive = Archive::local();
     archive.start_archiver(&cluster, "--token-file monitor").expect_exit(6, &["backup"]);
     let mut archiver = archive.start_archiver(&cluster, "--token-file backup");
-    archiver.wait_for_outputs(&["stored a full backup", FIRST_REPORT_MESSAGE]);
+    archiver.wait_for_output("stored a full backup");
+    wait_until("the archiver's first report", || {
+        cluster.try_ctl("health --token-file admin").stdout.contains("age of the continuous backup")
+    });
     cluster.ctl("put key value --token-file admin");
     archive.wait_until_caught_up(&cluster);
 }

@@ -15,8 +15,8 @@ use rustix::process::Signal;
 use super::point_in_time::wait_for_log_time;
 use super::s3::mock::{Fault, MockS3, Operation};
 use super::{
-    Archive, FIRST_REPORT_MESSAGE, compact_log, format_time, json_u64, log_file_containing,
-    put_mebibytes, wait_for_alarm,
+    Archive, compact_log, format_time, json_u64, log_file_containing, put_mebibytes,
+    wait_for_alarm, wait_for_first_report,
 };
 
 pub(super) fn reject_full_backups(mock: &MockS3) {
@@ -46,8 +46,8 @@ fn full_backup_covers_lost_entries_that_nodes_have_compacted() {
     let cluster = Cluster::start_with(&ClusterSpec::SINGLE_NODE, "[Snapshot]\nKeepEntries = 0");
     let archive = Archive::local().with_short_interval();
     // During a merge two files have the entry, so deleting one would lose nothing.
-    let mut archiver = archive.start_archiver(&cluster, "--merge 0");
-    archiver.wait_for_output(FIRST_REPORT_MESSAGE);
+    let _archiver = archive.start_archiver(&cluster, "--merge 0");
+    wait_for_first_report(&cluster);
     archive.put_and_wait(&cluster, "lost");
     compact_log(&cluster);
     archive.wait_until_caught_up(&cluster);
@@ -64,7 +64,7 @@ fn health_fails_after_loss_until_new_full_backup() {
     let archive = mock.archive().with_short_interval();
     let mut archiver = archive.start_archiver(&cluster, "");
     archive.put_and_wait(&cluster, "before");
-    archiver.wait_for_output(FIRST_REPORT_MESSAGE);
+    wait_for_first_report(&cluster);
     assert_healthy(&cluster);
 
     reject_full_backups(&mock);
@@ -88,7 +88,7 @@ fn nothing_is_written_to_unmounted_target() {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     let archive = Archive::local().with_short_interval();
     let mut archiver = archive.start_archiver(&cluster, "");
-    archiver.wait_for_output(FIRST_REPORT_MESSAGE);
+    wait_for_first_report(&cluster);
     let [target, unmounted] = ["archive", "away"].map(|name| cluster.directory().join(name));
     fs::rename(&target, &unmounted).unwrap();
     cluster.client().put_until_acked("meanwhile", "value");

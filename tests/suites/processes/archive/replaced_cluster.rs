@@ -4,12 +4,13 @@
 use raft_test_cluster::harness::{Cluster, ClusterSpec, Process, make_leader, wait_until};
 use rustix::process::Signal;
 
-use super::{Archive, FIRST_REPORT_MESSAGE};
+use super::{Archive, wait_for_first_report};
 
 /// Starts an archiver, and waits until it is bound to the cluster.
 fn start_archiver(cluster: &Cluster) -> Process {
     let mut archiver = Archive::local().with_short_interval().start_archiver(cluster, "");
-    archiver.wait_for_outputs(&["stored a full backup", FIRST_REPORT_MESSAGE]);
+    archiver.wait_for_output("stored a full backup");
+    wait_for_first_report(cluster);
     archiver
 }
 

@@ -13,7 +13,9 @@ use rustix::fs::{Mode, OFlags};
 use rustix::process::Signal;
 
 use super::s3::mock::{Fault, MockS3};
-use super::{Archive, FIRST_REPORT_MESSAGE, find_files, log_file_containing};
+use super::{
+    Archive, FORGETFUL_CLUSTER_WARNING, find_files, log_file_containing, wait_for_first_report,
+};
 
 const SERVICE_USER: u32 = 65534;
 
@@ -107,10 +109,17 @@ fn archiver_works_and_exits_while_nobody_reads_its_output() {
 }
 
 #[test]
-fn archiver_warnings_have_timestamps() {
-    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+fn archiver_warns_with_timestamp_if_feature_level_is_too_low_to_record_it() {
+    let extra_settings = "MaxFeatureLevel = 13";
+    let cluster =
+        Cluster::start_and_elect(&ClusterSpec { extra_settings, ..ClusterSpec::SINGLE_NODE });
     let mut archiver = Archive::local().with_short_interval().start_archiver(&cluster, "");
-    archiver.wait_for_output(FIRST_REPORT_MESSAGE);
+    archiver.wait_for_output(FORGETFUL_CLUSTER_WARNING);
+    cluster.client().put_until_acked("key", "value");
+    assert!(
+        !cluster.ctl("log dump --node 1").contains("archiver"),
+        "release 0.13 can't apply that entry"
+    );
     for line in archiver.output().lines() {
         assert!(humantime::parse_rfc3339(line.split(' ').next().unwrap()).is_ok(), "{line}");
     }
@@ -121,7 +130,7 @@ fn signals_of_log_rotation_do_not_stop_the_archiver() {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     let archive = Archive::local().with_short_interval();
     let mut archiver = archive.start_archiver(&cluster, "");
-    archiver.wait_for_output(FIRST_REPORT_MESSAGE);
+    wait_for_first_report(&cluster);
     for signal in [Signal::USR1, Signal::USR2, Signal::HUP] {
         archiver.signal(signal);
         archive.put_and_wait(&cluster, &format!("after-{}", signal.as_raw()));

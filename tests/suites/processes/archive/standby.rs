@@ -3,7 +3,7 @@
 use raft_model::MemberRole;
 use raft_test_cluster::harness::{Cluster, ClusterSpec, assert_contains, json_string_field};
 
-use super::{Archive, FIRST_REPORT_MESSAGE, json_u64};
+use super::{Archive, json_u64, wait_for_first_report};
 use crate::membership::auto_join::wait_for_role;
 use crate::membership::members::{change_members, node_address, start_joining_node, voter_ids};
 use crate::recovery::destroy_nodes;
@@ -31,9 +31,9 @@ fn standby_takes_over_from_lost_region_with_all_replicated_writes() {
     cluster.client().put_until_acked("never-replicated", "yes");
     let archive = Archive::local();
     // The archiver must discover the other members through node 1.
-    let mut archiver =
+    let _archiver =
         archive.start_archiver(&cluster, &format!("--endpoints {}", node_address(&cluster, 1)));
-    archiver.wait_for_output(FIRST_REPORT_MESSAGE);
+    wait_for_first_report(&cluster);
     destroy_nodes(&mut cluster, &[1, 2, 3]);
 
     let plan = cluster.ctl("recover plan --json data/4 data/5 data/6");

@@ -5,7 +5,7 @@ use raft_test_cluster::harness::{Cluster, ClusterSpec, PreviousRelease, Process,
 
 use super::merging::is_merged;
 use super::rollbacks::{assert_both_timelines_restore, roll_back_node_3};
-use super::{Archive, FIRST_REPORT_MESSAGE, find_files};
+use super::{Archive, FORGETFUL_CLUSTER_WARNING, find_files};
 use crate::compatibility::upgrade::interfaces::{
     LONG_TIMEOUT_ARGS, assert_none_removed, json_keys,
 };
@@ -30,7 +30,7 @@ fn old_archive_is_continued_and_merged_with_old_nodes_and_archiver() {
     cluster.start_node_with_binary(1, &checkout.raft_binary());
 
     let mut new_archiver = archive.start_archiver(&cluster, "--merge 3");
-    new_archiver.wait_for_output(FIRST_REPORT_MESSAGE);
+    new_archiver.wait_for_output(FORGETFUL_CLUSTER_WARNING);
     wait_until("a merged file", || {
         archive.put_and_wait(&cluster, "new");
         let files = find_files(&cluster.directory().join("archive"), ".log");

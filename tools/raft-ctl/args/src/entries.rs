@@ -18,7 +18,7 @@ const MS_PER_SECOND: u64 = 1000;
 
 /// The entry types of this version, plus two that exist only in filters: `flush` and `expired`.
 /// `founding` and `point` are the names of `bootstrap` and `checkpoint` in JSON.
-const ENTRY_TYPES: [&str; 30] = [
+const ENTRY_TYPES: [&str; 31] = [
     "put",
     "del",
     "cas",
@@ -49,6 +49,7 @@ const ENTRY_TYPES: [&str; 30] = [
     "checkpoint",
     "point",
     "clock",
+    "archiver",
 ];
 
 // An entry must match each option that is given, and any of that option's values.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use raft_model::{Bootstrap, ClockOffset, ConfigurationEntry, EntryKind, EntryRef};
 use raft_state::kv::{Checkpoint, FeatureLevel, PermissionChange, Settings};
+use raft_state::machine::archiver::ArchiverRecord;
 use raft_state::machine::users::Revocation;
 use serde_json::{Value, json};
 
@@ -32,6 +33,9 @@ impl EntryDescription {
                 PermissionChange::decode_entry(payload).ok().map(|(it, _)| describe_permissions(it))
             }
             EntryKind::CLOCK => ClockOffset::decode(payload).ok().map(describe_clock),
+            EntryKind::ARCHIVER => {
+                ArchiverRecord::decode_entry(payload).ok().map(describe_archiver)
+            }
             EntryKind::NOOP => Some(EntryDescription::new(String::new(), json!({}))),
             _ => None,
         };
@@ -58,6 +62,15 @@ fn describe_clock(offset: ClockOffset) -> EntryDescription {
         text,
         json!({ "offset_nanoseconds": offset.nanos, "since_index": offset.first_index.0 }),
     )
+}
+
+fn describe_archiver(record: Option<ArchiverRecord>) -> EntryDescription {
+    let (state, text) = match record {
+        Some(record) if record.is_archive_old => ("old", "the continuous backup is out of date"),
+        Some(_) => ("current", "the continuous backup is up to date"),
+        None => ("off", "no continuous backup is expected"),
+    };
+    EntryDescription::new(text.to_owned(), json!({ "archive": state }))
 }
 
 fn describe_bootstrap(bootstrap: Bootstrap) -> EntryDescription {

@@ -99,9 +99,9 @@ impl ArchiverIo for ClusterIo {
         if archive_states.any(|state| state.age.is_some() && !state.is_configured) {
             self.config_warning.call_once(|| {
                 log::warn!(
-                    "set MaxArchiveAge in [Cluster] of the nodes' raft.ini: without it, a node \
-                     that restarts while this backup is down neither reports the outage nor \
-                     retains entries for it"
+                    "set MaxArchiveAge in [Cluster] of the nodes' raft.ini: below feature level \
+                     14, a node without it that restarts while this backup is down neither reports \
+                     the outage nor retains entries for it"
                 );
             });
         }
