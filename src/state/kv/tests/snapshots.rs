@@ -2,11 +2,12 @@
 //! restores the state.
 
 use proptest::prelude::*;
-use raft_model::SplitMix64;
+use raft_model::{ClusterId, SplitMix64};
 
 use super::actions::produce_longest_response;
 use super::properties::{AppliedStep, TICK, TestStep, apply_steps, arb_steps};
 use super::*;
+use crate::machine::archiver::{ARCHIVER_FEATURE_LEVEL, ArchiverRecord};
 
 const STATE_VECTORS: &str = include_str!("../../../../tests/data/state-vectors.md");
 
@@ -201,6 +202,31 @@ fn load_error_after(corrupt: impl FnOnce(&mut Vec<u8>)) -> LoadError {
 /// The offsets of the example's parts: header, session, response, three keys and trailer, followed
 /// by the total length.
 const PART_OFFSETS: [usize; 8] = [0, 59, 107, 153, 230, 264, 298, 339];
+
+#[test]
+fn archiver_record_follows_header_and_counts_towards_hash() {
+    let mut replica = TestReplica::example();
+    let record = Some(ArchiverRecord { cluster: ClusterId(7), is_archive_old: true });
+    let payload = ArchiverRecord::encode_entry(record);
+    replica.apply_entry(EntryKind::ARCHIVER, &payload).unwrap();
+    let error = load_error(&snapshot_bytes(&replica.machine));
+    assert!(matches!(error, LoadError::Impossible { field: "feature level", .. }), "{error}");
+
+    replica.raise_feature_level(ARCHIVER_FEATURE_LEVEL);
+    let mut content = snapshot_bytes(&replica.machine);
+    let part = [&[12, 7][..], &[0; 15], &[1]].concat();
+    let (start, end) = (PART_OFFSETS[1], PART_OFFSETS[1] + part.len());
+    assert_eq!(content[start..end], part);
+    assert_eq!(load_snapshot(&content, 1).unwrap().archiver, record);
+    content.splice(start..start, part);
+    assert!(matches!(load_error(&content), LoadError::OutOfOrder { .. }));
+
+    let hash = replica.machine.state_hash();
+    assert!(replica.apply_entry(EntryKind::ARCHIVER, &payload[1..]).is_err());
+    replica.apply_entry(EntryKind::ARCHIVER, &[]).unwrap();
+    assert_eq!(replica.machine.archiver, None);
+    assert_ne!(replica.machine.state_hash(), hash);
+}
 
 #[test]
 fn malformed_snapshot_is_rejected_with_a_reason() {

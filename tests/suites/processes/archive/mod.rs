@@ -471,7 +471,7 @@ fn cluster_remembers_archiver_but_its_restored_copy_does_not() {
         cluster.client().put_until_acked("key", "value");
         let mut stream = TcpStream::connect(&http).unwrap();
         stream.write_all(b"GET /metrics HTTP/1.1\r\nConnection: close\r\n\r\n").unwrap();
-        io::read_to_string(stream).unwrap().contains("\nraft_archive_age_seconds ")
+        io::read_to_string(stream).unwrap().contains("\nraft_archive_age_seconds{")
     };
     assert!(!has_archiver(&cluster));
     let mut archiver = Archive::local().with_short_interval().start_archiver(&cluster, "");
