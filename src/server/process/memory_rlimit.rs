@@ -14,8 +14,8 @@ const MIN_MAX_MEMORY: u64 = 64 * MIB;
 /// and a snapshot keeps the old version of whatever changes while it is written.
 const HEAP_FACTOR: u64 = 2;
 
-/// The writable mappings that don't grow with the data: thread stacks, and writes in flight.
-const FIXED_DATA_BYTES: u64 = 192 * MIB;
+/// The writable mappings that don't grow with the data: thread stacks, and requests in flight.
+const FIXED_DATA_BYTES: u64 = 384 * MIB;
 
 /// What only `ulimit -v` counts, apart from the log: the program, and 64 MiB that glibc's allocator
 /// reserves for each thread.
@@ -99,16 +99,16 @@ mod tests {
 
     #[test]
     fn limit_that_the_error_recommends_is_the_lowest_that_works() {
-        let error = data_limit(320 * MIB - 1024).check().unwrap_err();
-        assert!(error.contains("at least 320 MiB"), "{error}");
-        assert_eq!(data_limit(320 * MIB).check(), Ok(()));
+        let error = data_limit(512 * MIB - 1024).check().unwrap_err();
+        assert!(error.contains("at least 512 MiB"), "{error}");
+        assert_eq!(data_limit(512 * MIB).check(), Ok(()));
         assert!(data_limit(0).check().is_err());
     }
 
     #[test]
     fn max_memory_is_only_ever_lowered() {
         let clamp = |mut max_memory| {
-            let warning = data_limit(1216 * MIB).clamp(&mut max_memory);
+            let warning = data_limit(1408 * MIB).clamp(&mut max_memory);
             (max_memory.map(|bytes| bytes / MIB), warning.is_some())
         };
         assert_eq!(clamp(Some(100 * MIB)), (Some(100), false));

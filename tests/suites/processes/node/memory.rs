@@ -72,7 +72,7 @@ fn start_under_ulimit(cluster: &mut Cluster, flag: &str, mebibytes: u64) {
 
 #[test]
 fn node_under_ulimit_rejects_writes_instead_of_aborting() {
-    for (flag, mebibytes, settings) in [("-d", 320, ""), ("-v", 1420, "MaxMemory = 4GiB")] {
+    for (flag, mebibytes, settings) in [("-d", 512, ""), ("-v", 1600, "MaxMemory = 4GiB")] {
         let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
         cluster.replace_in_config("[Storage]", &format!("[Storage]\n{settings}"));
         start_under_ulimit(&mut cluster, flag, mebibytes);
