@@ -313,7 +313,7 @@ fn invalid_field_values_are_rejected() {
         (response_offset + 9, &high[..], "index"),
         (response_offset + 17, &high[..], "term"),
         (response_offset + 25, &high[..4], "answer"),
-        (key_offset, &[12], "part"),
+        (key_offset, &[13], "part"),
         (key_offset + 1, &zero[..], "version"),
         (key_offset + 1, &[1, 1], "version"),
         (key_offset + 9, &high[..], "modification index"),
