@@ -68,6 +68,9 @@ text_enum! {
         DiskBad = "disk_bad",
         /// The node runs with `Sync = none`, so a power failure may lose acknowledged writes.
         SyncNone = "sync_none",
+        /// The node's data directory, or a part of it, is on tmpfs or ramfs, so a restart of the host
+        /// loses the data. A node on a loopback address only warns of this.
+        FilesInMemory = "files_in_memory",
 
         // Data integrity
         /// Nodes report different state hashes at the same log index. The cause is a bug or faulty
@@ -128,8 +131,8 @@ text_enum! {
         /// last two days.
         BackupOld = "backup_old",
         /// The archive lags by more than `MaxArchiveAge`, or its files haven't been checked for
-        /// max(`MaxArchiveAge`, 1 minute). If `MaxArchiveAge` is set, a restarted leader also
-        /// reports this until it hears from the archiver.
+        /// max(`MaxArchiveAge`, 1 minute). A restarted leader waits at most a minute for the
+        /// archiver, and not at all unless the archive was up to date.
         ArchiveOld = "archive_old",
         /// The archive can't restore the current state: a file is missing or corrupt, entries are
         /// missing, or the backup storage is full.

@@ -55,8 +55,8 @@ pub use self::clients::ClientIdentity;
 pub use self::clients::{AuthorizeError, ClientRead, Clients, Denial, RequestError, Requester};
 use self::consensus::RaftHandle;
 pub use self::consensus::{
-    AuditedChange, ChangeSubject, ClientId, DownloadKind, DriverOutput, FatalError, Job, JobReport,
-    NodeEvent, NodeLimits, NodeMetadata, Overload, PeerMetrics,
+    AuditedChange, ChangeSubject, ClientId, DownloadKind, DriverOutput, DurabilityRisk, FatalError,
+    Job, JobReport, NodeEvent, NodeLimits, NodeMetadata, Overload, PeerMetrics,
 };
 use self::execution::JobScheduler;
 use self::flow::FlowControl;
@@ -64,6 +64,7 @@ pub use self::inputs::DriverInput;
 use self::iteration::IterationBudget;
 pub use self::log::ArchiveMonitor;
 use self::log::Log;
+pub(crate) use self::log::STALL_TIMEOUT;
 use self::members::MembershipManager;
 pub(crate) use self::members::{DataLoss, JoiningNode, LinkFailureKind};
 use self::replica::Replica;

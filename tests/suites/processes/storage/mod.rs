@@ -8,4 +8,5 @@ mod lost_directory;
 mod lost_files;
 mod reuse;
 pub(crate) mod snapshots;
+mod stops;
 mod syncs;
