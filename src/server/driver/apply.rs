@@ -191,7 +191,7 @@ impl Driver {
         }
     }
 
-    /// Starts a snapshot at the checkpoint `id`, which is the last applied entry.
+    /// Starts a snapshot at `id`, which is the last applied entry.
     pub(super) fn start_snapshot(&mut self, id: LogId, hash: u128) {
         let Driver { consensus, replica, snapshots, capacity, .. } = self;
         let lacks_memory = capacity.lacks_memory_for_snapshot(consensus, replica);

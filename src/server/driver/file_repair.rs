@@ -7,6 +7,7 @@ use raft_consensus::Input;
 use raft_model::SnapshotId;
 
 use super::Driver;
+use super::consensus::FatalError;
 
 impl Driver {
     pub(super) fn on_snapshots_lost(&mut self, snapshots: Vec<SnapshotId>) {
@@ -18,6 +19,7 @@ impl Driver {
     pub(super) fn repair_files(&mut self) {
         let Driver { consensus, log, replica, snapshots, execution, .. } = self;
         snapshots.forget_replaced_loss(consensus.outbox());
+        log.release_stop_if_repaired(consensus.now(), snapshots.lost_index().is_some());
         let applied = replica.common_state().applied();
         let covered = snapshots.newest().0.min(applied.index).min(consensus.raft().durable_index());
         let needed = log.repair(covered).max(snapshots.lost_index());
@@ -34,8 +36,16 @@ impl Driver {
         }
     }
 
-    /// Whether a shutdown should wait, because the memory may have the only copy of some data.
-    pub(super) fn is_repairing_files(&self) -> bool {
-        self.log.has_pending_repair(self.consensus.now()) || self.snapshots.lost_index().is_some()
+    /// The error for a shutdown that has closed the log before a repair was finished.
+    pub(super) fn unrepaired_at_stop(&self) -> Option<FatalError> {
+        if !self.consensus.is_closing_log() || !self.log.writes().is_stopped() {
+            return None;
+        }
+        let damage = self.log.describe_damage(self.snapshots.describe_loss())?;
+        Some(FatalError::Corrupt(format!(
+            "{damage}, and the node was stopped before it had replaced the file, so its next start \
+             may need the data of other nodes: stop none of them while `raft-ctl health` reports \
+             bad_read"
+        )))
     }
 }

@@ -181,10 +181,7 @@ impl Driver {
             DriverInput::JobDone(report) => self.on_job_done(report),
             DriverInput::SnapshotJobDone(report) => self.on_snapshot_job_done(report),
             DriverInput::Campaign => consensus.handle(Input::Campaign),
-            DriverInput::Stop { deadline } => {
-                log.request_file_check(now);
-                self.start_shutdown(deadline);
-            }
+            DriverInput::Stop { deadline } => self.start_shutdown(deadline),
         }
     }
 
@@ -218,7 +215,8 @@ impl Driver {
 
     fn start_shutdown(&mut self, deadline: Time) {
         if !self.consensus.is_stopping() {
-            self.consensus.start_shutdown(deadline);
+            let close_log_at = self.consensus.start_shutdown(deadline);
+            self.log.check_before_stop(self.consensus.now(), close_log_at);
             self.close_streams(&RequestError::Stopping);
         }
     }

@@ -278,10 +278,10 @@ impl Driver {
     fn continue_shutdown(&mut self) {
         if self.consensus.is_stopping() {
             let PendingWork { proposal_count, read_count, .. } = self.pending_work();
-            let is_drained = proposal_count == 0
-                && read_count == 0
-                && self.execution.is_idle()
-                && !self.is_repairing_files();
+            let is_drained = proposal_count == 0 && read_count == 0 && self.execution.is_idle();
+            if let Some(error) = self.unrepaired_at_stop() {
+                return self.consensus.fail(error);
+            }
             self.consensus.advance_shutdown(is_drained, self.log.writes().is_stopped());
         }
     }

@@ -6,6 +6,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread;
 use std::time::Duration;
 
+use raft_model::Incarnation;
 use raft_storage::{DirectoryMonitor, Quarantine, RealDisk, unshare_preallocated_files};
 
 use super::misplaced_data::holds_data;
@@ -32,8 +33,11 @@ enum DirectoryStatus {
 }
 
 impl DirectoryWatcher {
-    pub(super) fn start(directory: &Path) -> Result<DirectoryWatcher, ExitReason> {
-        let mut monitor = DirectoryMonitor::new(RealDisk, directory)
+    pub(super) fn start(
+        directory: &Path,
+        incarnation: Incarnation,
+    ) -> Result<DirectoryWatcher, ExitReason> {
+        let mut monitor = DirectoryMonitor::new(RealDisk, directory, incarnation)
             .map_err(|error| ExitReason::Disk(format_with_advice(&error)))?;
         let (status_tx, status_rx) = channel();
         let (stop_tx, stop_rx) = channel();

@@ -235,7 +235,8 @@ fn build_event_loop(
     let bind_address = node.listen_address();
     let bound_sockets = bind(&bind_address, &mut signals)?;
     let (opened, http) = open_with_http(&options, &node, &mut signals, &mut service_manager)?;
-    let directory_watcher = opened.path.as_deref().map(DirectoryWatcher::start).transpose()?;
+    let watch = |path| DirectoryWatcher::start(path, opened.data_dir.member().incarnation);
+    let directory_watcher = opened.path.as_deref().map(watch).transpose()?;
     let (listeners, addresses) = listen(&bind_address, bound_sockets)?;
     let listen_address = *addresses.first().expect("at least one address is bound");
     let banner = build_banner(&options, &node, &opened, listen_address);

@@ -138,8 +138,8 @@ impl MappedRegion for FileMapping {
 /// The message when the disk can't back a mapped page.
 const SIGBUS_MESSAGE: &[u8] =
     b"error: SIGBUS: the disk can't back a mapped page of the log; what was \
-acknowledged is on disk, nothing later is: free some space if the file system is full and \
-copies on write, and otherwise look at the kernel's log; exit 74\n";
+acknowledged is on disk, unless another program has truncated the file: free some space if the \
+file system is full and copies on write, and otherwise look at the kernel's log; exit 74\n";
 
 /// How long the signal handler waits for standard error to become writable.
 const STDERR_TIMEOUT: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
@@ -151,8 +151,9 @@ const DISK_ERROR_EXIT_CODE: i32 = 74;
 /// explanation.
 ///
 /// The signal isn't expected: every mapped page has disk space reserved, pages are only written,
-/// and files are never truncated while mapped. It occurs if the device fails while a page is
-/// read in for a partial overwrite, or if a full file system has to copy the page's block.
+/// and the node truncates no mapped file. It occurs if the device fails while a page is read in
+/// for a partial overwrite, if a full file system has to copy the page's block, or if another
+/// program truncates the file.
 pub fn exit_on_sigbus() -> io::Result<()> {
     let stderr = io::stderr().as_fd().try_clone_to_owned()?;
     let action = move || {

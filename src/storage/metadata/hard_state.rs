@@ -14,8 +14,9 @@ use raft_model::{
     Boot, ByteReader, HardState, Incarnation, Index, LogTime, Member, NodeId, Provenance, Term,
 };
 
-use super::identity::{DirectoryIdentity, replace_file};
+use super::identity::{self, DirectoryIdentity, replace_file, write_temp_file};
 use crate::directory::layout::DirectoryLayout;
+use crate::disk::durable::sync_parent;
 use crate::disk::ignore_not_found;
 use crate::disk::page::{
     MAX_COUNTER, PAGE_BODY_OFFSET, PAGE_BYTES, PageError, PageKind, read_counter,
@@ -265,11 +266,15 @@ pub(crate) fn create<D: Disk>(
     layout: &DirectoryLayout,
     record: &HardStateRecord,
 ) -> Result<(), StorageError> {
+    replace_file(disk, &layout.hard_state, &encode_file(record))
+}
+
+fn encode_file(record: &HardStateRecord) -> Vec<u8> {
     let mut contents = vec![0; FILE_BYTES];
     for offset in COPY_OFFSETS {
         contents[offset..offset + PAGE_BYTES].copy_from_slice(&record.encode());
     }
-    replace_file(disk, &layout.hard_state, &contents)
+    contents
 }
 
 /// The open file and its current contents.
@@ -346,15 +351,14 @@ impl<D: Disk> SharedHardState<D> {
         self.0.lock().expect("the hard state lock isn't poisoned")
     }
 
-    /// Writes the file again if it was deleted or replaced, and returns whether it did.
-    /// `reads_contents` looks for damage too.
+    /// Writes the file again if it was deleted, truncated or replaced, and returns whether it did.
+    /// `is_thorough` looks for damage too. After the outer error, the process must exit.
     pub(crate) fn rewrite_if_lost(
         &self,
         disk: &D,
-        layout: &DirectoryLayout,
-        reads_contents: bool,
-    ) -> Result<bool, StorageError> {
-        let is_lost = |inode: Inode, record: &HardStateRecord| {
+        is_thorough: bool,
+    ) -> Result<Result<bool, StorageError>, StorageError> {
+        let is_lost = |(layout, inode, record): &Expectation| {
             let Ok(status) = ignore_not_found(disk.status(&layout.hard_state)) else {
                 return false;
             };
@@ -362,27 +366,54 @@ impl<D: Disk> SharedHardState<D> {
                 Ok(loaded) => loaded.outdated_copy.is_some() || loaded.record != *record,
                 Err(error) => error.blames_file(),
             };
-            status.is_none_or(|status| status.inode != inode) || reads_contents && is_damaged()
+            status.is_none_or(|status| status.inode != *inode || status.bytes < FILE_BYTES as u64)
+                || is_thorough && is_damaged()
         };
-        // Every write of the log takes the lock, so the first look does without it. An update can
-        // mislead that look, but not the second.
-        let file = self.lock();
-        let (inode, record) = (file.inode, file.record.clone());
-        drop(file);
-        if !is_lost(inode, &record) {
-            return Ok(false);
+        let Some(mut file) = self.lock_if(is_lost) else { return Ok(Ok(false)) };
+        let path = file.layout.hard_state.clone();
+        let replace = || {
+            let (new_file, temp_path) = write_temp_file(disk, &path, &encode_file(&file.record))?;
+            let status = disk.status(&temp_path).map_err(StorageError::disk("find", &temp_path))?;
+            disk.rename(&temp_path, &path).map_err(StorageError::disk("rename", &temp_path))?;
+            Ok((new_file, status.inode))
+        };
+        match replace() {
+            Ok(replaced) => (file.file, file.inode) = replaced,
+            Err(error) => return Ok(Err(error)),
         }
-        let mut file = self.lock();
-        if !is_lost(file.inode, &file.record) {
-            return Ok(false);
-        }
-        let record = file.record.clone();
-        create(disk, layout, &record)?;
-        let loaded = LoadedHardState { record, valid_copies: [true; 2], outdated_copy: None };
-        *file = HardStateFile::open(disk, layout, &loaded)?;
-        Ok(true)
+        // Without this, a power loss could bring back the old file, which lacks the next votes.
+        sync_parent(disk, &path).map(|()| Ok(true))
+    }
+
+    /// The same for the identity file, which the log thread writes under the same lock.
+    pub(crate) fn rewrite_identity_if_lost(
+        &self,
+        disk: &D,
+        is_thorough: bool,
+    ) -> Result<bool, StorageError> {
+        let access = if is_thorough { AccessMode::Scrub } else { AccessMode::Read };
+        let is_lost = |(layout, _, record): &Expectation| {
+            identity::is_lost(disk, layout, &record.identity, access)
+        };
+        let Some(file) = self.lock_if(is_lost) else { return Ok(false) };
+        identity::write(disk, &file.layout, &file.record.identity).map(|()| true)
+    }
+
+    /// Every write of the log takes the lock, so the first look at the disk does without it. An
+    /// update can mislead that look, but not the second.
+    fn lock_if(
+        &self,
+        is_lost: impl Fn(&Expectation) -> bool,
+    ) -> Option<MutexGuard<'_, HardStateFile<D>>> {
+        let expectation =
+            |file: &HardStateFile<D>| (file.layout.clone(), file.inode, file.record.clone());
+        let first = expectation(&self.lock());
+        is_lost(&first).then(|| self.lock()).filter(|file| is_lost(&expectation(file)))
     }
 }
+
+/// Where the file should be, which file it should be, and what it should hold.
+type Expectation = (DirectoryLayout, Inode, HardStateRecord);
 
 #[cfg(test)]
 mod tests {

@@ -1,6 +1,6 @@
 //! The `identity` file, which records the node and the cluster that a data directory belongs to.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use raft_model::{BootstrapEntry, ByteReader, ClusterId, Epoch, Incarnation, NodeId, PutBytes};
 
@@ -131,29 +131,18 @@ pub(crate) fn write<D: Disk>(
     replace_file(disk, &layout.identity, &identity.encode())
 }
 
-/// Writes the file again unless it has two copies of `identity`, and returns whether it did.
-pub(crate) fn rewrite_if_lost<D: Disk>(
+/// Whether the file is missing, or has anything but two copies of `identity`.
+pub(crate) fn is_lost<D: Disk>(
     disk: &D,
     layout: &DirectoryLayout,
     identity: &DirectoryIdentity,
-) -> Result<bool, StorageError> {
-    match read(disk, layout, AccessMode::Scrub) {
-        Ok(Some(loaded)) if loaded.identity == *identity && loaded.valid_copies == [true; 2] => {
-            return Ok(false);
-        }
-        Err(error) if !error.blames_file() => return Ok(false),
-        _ => {}
+    access: AccessMode,
+) -> bool {
+    match read(disk, layout, access) {
+        Ok(Some(loaded)) => loaded.identity != *identity || loaded.valid_copies != [true; 2],
+        Ok(None) => true,
+        Err(error) => error.blames_file(),
     }
-    // If the hard state is replaced too, a new file would make the directory look replaced. A torn
-    // write does no harm, since intact sectors get the bytes that they have.
-    match disk.open(&layout.identity, AccessMode::Write) {
-        Ok(file) => {
-            let written = file.write_at(0, &identity.encode()).and_then(|()| file.sync());
-            written.map_err(StorageError::disk("write", &layout.identity))?;
-        }
-        Err(_) => write(disk, layout, identity)?,
-    }
-    Ok(true)
 }
 
 /// Atomically and durably replaces the file at `path`.
@@ -162,6 +151,16 @@ pub(crate) fn replace_file<D: Disk>(
     path: &Path,
     contents: &[u8],
 ) -> Result<(), StorageError> {
+    let (_, temp_path) = write_temp_file(disk, path, contents)?;
+    rename_durably(disk, &temp_path, path)
+}
+
+/// Durably writes the file that will be renamed to `path`. Returns it with its own path.
+pub(super) fn write_temp_file<D: Disk>(
+    disk: &D,
+    path: &Path,
+    contents: &[u8],
+) -> Result<(D::File, PathBuf), StorageError> {
     let temp_path = DirectoryLayout::temp_path(path);
     let bytes = contents.len() as u64;
     let map_error = |action| StorageError::disk_or_no_space(action, &temp_path, bytes);
@@ -169,5 +168,5 @@ pub(crate) fn replace_file<D: Disk>(
     file.allocate(bytes).map_err(map_error("reserve space for"))?;
     file.write_at(0, contents).map_err(StorageError::disk("write", &temp_path))?;
     file.sync().map_err(StorageError::disk("sync", &temp_path))?;
-    rename_durably(disk, &temp_path, path)
+    Ok((file, temp_path))
 }

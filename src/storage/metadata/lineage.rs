@@ -134,25 +134,31 @@ impl<D: Disk> Default for LineageFile<D> {
     }
 }
 
-/// Writes the file again if it was deleted or replaced, and returns whether it did. `reads_contents`
+/// Writes the file again if it was deleted or replaced, and returns whether it did. `is_thorough`
 /// looks for damage too.
 pub(crate) fn rewrite_if_lost<D: Disk>(
     shared: &SharedStorage<D>,
-    reads_contents: bool,
+    is_thorough: bool,
 ) -> Result<bool, StorageError> {
     let mut file = match shared.lineage.try_lock() {
         // The lineage thread may be waiting for the disk.
         Err(TryLockError::WouldBlock) => return Ok(false),
         result => result.expect(EXPECT_LOCK),
     };
-    if file.unsynced_page.is_empty() || !file.is_lost(shared, reads_contents) {
+    if file.unsynced_page.is_empty() || !file.is_lost(shared, is_thorough) {
         return Ok(false);
     }
     let path = &shared.layout.lineage;
     let reopened = open(shared).map_err(StorageError::disk("open", path))?;
-    let page = std::mem::take(&mut file.unsynced_page);
-    *file = LineageFile { file: Some(reopened), ..LineageFile::default() };
-    file.write(shared, page, shared.sync == SyncMode::Always).map(|_| true)
+    let mut new_file = LineageFile { file: Some(reopened), ..LineageFile::default() };
+    let report =
+        new_file.write(shared, file.unsynced_page.clone(), shared.sync == SyncMode::Always)?;
+    if report == LineageReport::NotDurable || new_file.unsynced_page.is_empty() {
+        return Err(StorageError::disk("write", path)(io::Error::other("the disk may be full")));
+    }
+    // The old file stays in use until now, so that a failed attempt is repeated.
+    *file = new_file;
+    Ok(true)
 }
 
 fn open<D: Disk>(shared: &SharedStorage<D>) -> io::Result<(D::File, Inode)> {
@@ -164,7 +170,7 @@ fn open<D: Disk>(shared: &SharedStorage<D>) -> io::Result<(D::File, Inode)> {
 }
 
 impl<D: Disk> LineageFile<D> {
-    fn is_lost(&self, shared: &SharedStorage<D>, reads_contents: bool) -> bool {
+    fn is_lost(&self, shared: &SharedStorage<D>, is_thorough: bool) -> bool {
         let (Some((_, inode)), path) = (&self.file, &shared.layout.lineage) else { return false };
         let Ok(status) = ignore_not_found(shared.disk.status(path)) else { return false };
         let is_damaged = || {
@@ -178,7 +184,7 @@ impl<D: Disk> LineageFile<D> {
                     .next_copy
                     .is_some_and(|next| differs(SYNCED_OFFSETS[1 - next], &self.synced_page))
         };
-        status.is_none_or(|status| status.inode != *inode) || reads_contents && is_damaged()
+        status.is_none_or(|status| status.inode != *inode) || is_thorough && is_damaged()
     }
 
     fn write(

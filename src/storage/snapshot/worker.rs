@@ -396,6 +396,10 @@ impl<D: Disk> SnapshotWorker<D> {
         base: LogId,
     ) -> Result<FileReport, StorageError> {
         let should_keep = |retained: &SnapshotId| keep.contains(retained);
+        // The caller didn't know of this loss, and will choose again after the next snapshot.
+        if self.lost.iter().any(should_keep) {
+            return Ok(FileReport::SnapshotsDropped { snapshots: 0 });
+        }
         let covering = Vec::from_iter(self.intact().filter(|id| id.last.index >= base.index));
         assert!(
             base == LogId::ORIGIN || covering.is_empty() || covering.iter().any(should_keep),
@@ -404,7 +408,7 @@ impl<D: Disk> SnapshotWorker<D> {
         // Close the files first: an open file holds on to disk space that the next snapshot may
         // need.
         self.open_files.retain(|cached| should_keep(&cached.id));
-        self.lost.retain(should_keep);
+        self.lost.clear();
         let mut removed_count = 0;
         while let Some(position) = self.retained.iter().rposition(|retained| !should_keep(retained))
         {

@@ -142,10 +142,8 @@ fn check_writes_a_damaged_file_again() {
         node.writer.lineage_writer().perform(&commit_work(7, true)).unwrap();
         disk.corrupt(&lineage_path(), |bytes| bytes[offset] ^= 1);
         for expected in [&["lineage"][..], &[]] {
-            while let FileReport::Scrubbed { is_finished: false, .. } =
-                node.file_worker.perform(FileWork::Scrub { budget: 4096 }).unwrap()
-            {}
-            let report = node.file_worker.perform(FileWork::CheckFiles).unwrap();
+            let report =
+                node.file_worker.perform(FileWork::CheckFiles { is_thorough: true }).unwrap();
             assert!(matches!(&report, FileReport::Checked(check) if check.rewritten == expected));
         }
         assert_eq!(stored_commit(&disk.after_power_loss(&mut || false)), 7);

@@ -6,16 +6,15 @@
 //! including the damaged segment. See "Checks of a running node" in docs/specs/file-formats.md.
 
 use std::io::ErrorKind::NotFound;
-use std::mem;
 
 use raft_model::{Index, SnapshotId};
 
 use super::scrub::Scrub;
 use super::shared::SharedStorage;
-use crate::directory::monitor::Anchors;
+use crate::directory::monitor::OwnDirectory;
 use crate::log::map::SegmentInfo;
 use crate::metadata::hard_state::SharedHardState;
-use crate::metadata::{identity, lineage};
+use crate::metadata::lineage;
 use crate::snapshot::SnapshotWorker;
 use crate::{Disk, IoCause, StorageError};
 
@@ -54,23 +53,21 @@ pub enum LogRemedy {
 
 #[derive(Debug)]
 pub(super) struct FileChecker<D: Disk> {
-    anchors: Anchors<D>,
+    directory: OwnDirectory<D>,
     hard_state: SharedHardState<D>,
     /// The ordinal of the last damaged segment, and what was found.
     damaged_segment: Option<(u64, String)>,
     scrub: Option<Scrub<D>>,
-    /// Whether the next check reads the small files, and doesn't only look for them.
-    reads_contents: bool,
+    /// Whether a small file has yet to be written again.
+    has_failed_rewrite: bool,
 }
 
 impl<D: Disk> FileChecker<D> {
-    pub(super) fn new(
-        shared: &SharedStorage<D>,
-        hard_state: SharedHardState<D>,
-    ) -> Result<FileChecker<D>, StorageError> {
-        let anchors = Anchors::pin(&shared.disk, &shared.layout)?;
+    pub(super) fn new(shared: &SharedStorage<D>, hard_state: SharedHardState<D>) -> FileChecker<D> {
+        let directory =
+            OwnDirectory::pin(&shared.disk, &shared.layout, shared.identity().incarnation);
         let (damaged_segment, scrub) = (None, None);
-        Ok(FileChecker { anchors, hard_state, damaged_segment, scrub, reads_contents: false })
+        FileChecker { directory, hard_state, damaged_segment, scrub, has_failed_rewrite: false }
     }
 
     /// Fails only if the device does, while a file is written.
@@ -78,15 +75,17 @@ impl<D: Disk> FileChecker<D> {
         &mut self,
         shared: &SharedStorage<D>,
         snapshots: &mut SnapshotWorker<D>,
+        is_thorough: bool,
     ) -> Result<FileCheck, StorageError> {
         let mut check = FileCheck::default();
-        self.find_missing_segment(shared);
-        snapshots.find_missing();
-        // This comes after those two, which would find everything missing. The node is about to exit.
-        let Some(has_new_identity) = self.anchors.check(&shared.disk) else { return Ok(check) };
-        self.rewrite_small_files(shared, has_new_identity, &mut check)?;
-        shared.drop_lost_spares()?;
-        shared.forget_deleted_retired();
+        // The node is about to exit in that case, and the files there aren't its own.
+        if !self.directory.is_gone(&shared.disk, &shared.layout) {
+            self.rewrite_small_files(shared, is_thorough || self.has_failed_rewrite, &mut check)?;
+            self.find_missing_segment(shared);
+            snapshots.find_missing();
+            shared.drop_lost_spares()?;
+            shared.forget_deleted_retired();
+        }
         check.lost_snapshots = snapshots.lost().to_vec();
         check.log_damage = self.log_damage(shared);
         check.needs_spares = shared.needs_spares();
@@ -96,34 +95,22 @@ impl<D: Disk> FileChecker<D> {
     fn rewrite_small_files(
         &mut self,
         shared: &SharedStorage<D>,
-        has_new_identity: bool,
+        is_thorough: bool,
         check: &mut FileCheck,
     ) -> Result<(), StorageError> {
-        let SharedStorage { disk, layout, .. } = shared;
-        let reads_contents = mem::take(&mut self.reads_contents);
-        let rewrite_identity = || {
-            // The lock keeps the log thread from writing the identity at the same time.
-            let hard_state = self.hard_state.lock();
-            identity::rewrite_if_lost(disk, layout, &hard_state.record().identity)
-        };
         let results = [
-            (
-                "identity",
-                if reads_contents || has_new_identity { rewrite_identity() } else { Ok(false) },
-            ),
-            ("hardstate", self.hard_state.rewrite_if_lost(disk, layout, reads_contents)),
-            ("lineage", lineage::rewrite_if_lost(shared, reads_contents)),
+            ("identity", self.hard_state.rewrite_identity_if_lost(&shared.disk, is_thorough)),
+            ("hardstate", self.hard_state.rewrite_if_lost(&shared.disk, is_thorough)?),
+            ("lineage", lineage::rewrite_if_lost(shared, is_thorough)),
         ];
         for (name, result) in results {
             match result {
                 Ok(is_rewritten) => check.rewritten.extend(is_rewritten.then_some(name)),
                 Err(error) if error.io_cause() == Some(IoCause::Device) => return Err(error),
-                Err(error) => (self.reads_contents, check.rewrite_error) = (true, Some(error)),
+                Err(error) => check.rewrite_error = Some(error),
             }
         }
-        if !check.rewritten.is_empty() {
-            self.anchors.check(disk);
-        }
+        self.has_failed_rewrite = check.rewrite_error.is_some();
         Ok(())
     }
 
@@ -164,6 +151,10 @@ impl<D: Disk> FileChecker<D> {
         }
     }
 
+    pub(super) const fn has_damaged_segment(&self) -> bool {
+        self.damaged_segment.is_some()
+    }
+
     /// Whether the segment `ordinal` is damaged, or precedes one that is.
     pub(super) fn is_discarded(&self, ordinal: u64) -> bool {
         self.damaged_segment.as_ref().is_some_and(|(damaged, _)| ordinal <= *damaged)
@@ -188,7 +179,6 @@ impl<D: Disk> FileChecker<D> {
         snapshots: &mut SnapshotWorker<D>,
         budget: u64,
     ) -> (u64, bool) {
-        self.reads_contents |= self.scrub.is_none();
         let scrub = self.scrub.get_or_insert_with(|| Scrub::begin(shared, snapshots));
         let bytes = scrub.step(shared, snapshots, budget).unwrap_or_else(|(ordinal, error)| {
             self.on_read_error(ordinal, &error);

@@ -47,7 +47,7 @@ impl<D: Disk> FileWorker<D> {
     ) -> Result<FileWorker<D>, StorageError> {
         let snapshots = SnapshotWorker::new(shared.clone(), retained, partial)?;
         Ok(FileWorker {
-            checker: FileChecker::new(&shared, hard_state)?,
+            checker: FileChecker::new(&shared, hard_state),
             shared,
             reader: EntryReader::new(),
             snapshots,
@@ -110,7 +110,7 @@ impl<D: Disk> FileWorker<D> {
                 report
             }
             FileWork::MeasureSpace => self.measure_space(),
-            FileWork::CheckFiles => self.check_files(),
+            FileWork::CheckFiles { is_thorough } => self.check_files(is_thorough),
             FileWork::Scrub { budget } => {
                 let (bytes, is_finished) =
                     self.checker.scrub(&self.shared, &mut self.snapshots, budget);
@@ -118,7 +118,10 @@ impl<D: Disk> FileWorker<D> {
             }
             FileWork::DiscardDamagedLog { through } => self.discard_damaged_log(through),
             FileWork::WriteOutline => {
-                Ok(FileReport::OutlineWritten { has_more: self.outline_writer.step(&self.shared) })
+                // Each check would remove it again.
+                let has_more =
+                    !self.checker.has_damaged_segment() && self.outline_writer.step(&self.shared);
+                Ok(FileReport::OutlineWritten { has_more })
             }
             FileWork::Free(value) => {
                 drop(value);
@@ -130,8 +133,8 @@ impl<D: Disk> FileWorker<D> {
         }
     }
 
-    fn check_files(&mut self) -> Result<FileReport, StorageError> {
-        let check = self.checker.check(&self.shared, &mut self.snapshots)?;
+    fn check_files(&mut self, is_thorough: bool) -> Result<FileReport, StorageError> {
+        let check = self.checker.check(&self.shared, &mut self.snapshots, is_thorough)?;
         self.checker.on_snapshots_changed(&self.snapshots);
         if check.log_damage.is_some() {
             // The next start must find the damage, if the node stops before it is repaired.

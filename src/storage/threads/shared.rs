@@ -114,11 +114,13 @@ impl<D: Disk> SharedStorage<D> {
     }
 
     /// The free space in `log/` or `snapshots/`. If that directory was deleted, creates it again,
-    /// but never the data directory itself.
+    /// unless the whole data directory is gone.
     pub(crate) fn free_bytes(&self, directory: &Path) -> Result<u64, StorageError> {
         let mut result = self.disk.free_bytes(directory);
         if result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
-            && self.disk.status(&self.layout.hard_state).is_ok()
+            && [&self.layout.identity, &self.layout.hard_state]
+                .iter()
+                .any(|path| self.disk.status(path).is_ok())
         {
             let created = self.disk.create_directory(directory);
             created.map_err(StorageError::disk_or_no_space("create", directory, 0))?;

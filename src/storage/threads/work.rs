@@ -233,8 +233,11 @@ pub enum FileWork {
     /// Measure the available disk space. If it is short, remove a file that is kept for reuse.
     MeasureSpace,
     /// Look for files that were deleted, replaced or truncated, and write the small ones again.
-    CheckFiles,
-    /// Read the next part of the files from the device, to find damage. [`FileWork::CheckFiles`]
+    CheckFiles {
+        /// Whether to read the small files from the device too.
+        is_thorough: bool,
+    },
+    /// Read the next part of the log and the snapshots from the device, to find damage. [`FileWork::CheckFiles`]
     /// reports what it has found.
     Scrub {
         /// The approximate number of bytes to read.

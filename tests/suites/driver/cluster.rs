@@ -121,6 +121,8 @@ pub(super) struct Cluster {
     pub(super) removal_time_per_mib: Duration,
     /// Overrides the free disk space that a node measures.
     pub(super) usable_bytes: BTreeMap<u16, u64>,
+    /// Nodes that can't measure their disk space.
+    pub(super) unmeasurable_volumes: BTreeSet<u16>,
     /// How many of a node's next log reads find that the entries have been compacted.
     pub(super) compacted_reads: BTreeMap<u16, usize>,
     /// The memory limit that a node advertises to its peers when it connects.
@@ -416,6 +418,7 @@ impl Cluster {
         let usable_bytes = self.usable_bytes.get(&node_id);
         let space =
             usable_bytes.map(|bytes| DiskSpace { free_bytes: *bytes, usable_bytes: *bytes });
+        let is_unmeasurable = self.unmeasurable_volumes.contains(&node_id);
         let mut compacted_reads = self.compacted_reads.remove(&node_id).unwrap_or(0);
         let (disk, removal_time_per_mib) =
             (self.disks[&node_id].clone(), self.removal_time_per_mib);
@@ -444,6 +447,9 @@ impl Cluster {
                 }
                 FileWork::StartSnapshot { .. } if no_snapshot_space => {
                     FileReport::NoSpaceForSnapshot(no_space_error())
+                }
+                FileWork::MeasureSpace if is_unmeasurable => {
+                    FileReport::Space(Err(no_space_error()))
                 }
                 FileWork::MeasureSpace if space.is_some() => FileReport::Space(Ok(space.unwrap())),
                 FileWork::ReadEntries { request_id, .. } if compacted_reads > 0 => {

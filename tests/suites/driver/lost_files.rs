@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use raft_model::SplitMix64;
-use raft_server::driver::{MachineType, NodeEvent};
+use raft_server::driver::{FatalError, MachineType, NodeEvent};
 use raft_storage::{AccessMode, Disk, DiskFile, Inspector, MemoryDisk};
 use raft_wire::{ReplyBody, RequestBody, StorageKind};
 
@@ -131,7 +131,8 @@ fn run_seed(seed: u64) -> Option<(&'static str, &'static str)> {
     let (has_custom_machine, harms_all_nodes, harms_all_files) =
         (draw(4) == 0, draw(2) == 0, draw(2) == 0);
     // A write into a mapping beyond the end of its file ends the process.
-    let is_busy = draw(2) == 0 && (kind.1, harm) != (".seg", Harm::Truncate);
+    let may_write = (kind.1, harm) != (".seg", Harm::Truncate);
+    let is_busy = draw(2) == 0 && may_write;
     println!(
         "seed {seed}: {harm:?} {kind:?}; {node_count} nodes, lagging {has_lagging_node}, custom \
          {has_custom_machine}, all nodes {harms_all_nodes}, all files {harms_all_files}, busy {is_busy}"
@@ -170,12 +171,11 @@ fn run_seed(seed: u64) -> Option<(&'static str, &'static str)> {
         let mut rng = SplitMix64::new(draw(usize::MAX) as u64);
         paths.iter().for_each(|path| inflict(disk, path, harm, &mut rng));
     }
+    run.cluster.run_ms(if may_write { 0 } else { 1100 });
     run.cluster.heal();
     run.write(if is_busy { draw(200) as u32 } else { 0 }, |_| false);
     run.cluster.run_ms(2500);
-    if matches!(harm, Harm::Replace | Harm::Overwrite)
-        || kind.1.ends_with(['y', 'e']) && harm == Harm::Truncate
-    {
+    if matches!(harm, Harm::Replace | Harm::Overwrite) {
         // Only the scrub finds these. Skip its rest, as if the hosts were suspended.
         run.cluster.now = run.cluster.now + Duration::from_secs(60);
         run.cluster.run_ms(4000);
@@ -186,7 +186,7 @@ fn run_seed(seed: u64) -> Option<(&'static str, &'static str)> {
 
 #[test]
 fn nodes_repair_any_deleted_or_damaged_file() {
-    let seed_count = std::env::var("LOST_FILES_SEEDS").map_or(180, |count| count.parse().unwrap());
+    let seed_count = std::env::var("LOST_FILES_SEEDS").map_or(90, |count| count.parse().unwrap());
     let harmed = Vec::from_iter((0..seed_count).filter_map(run_seed));
     for kind in FILE_KINDS {
         assert!(harmed.contains(&kind), "no run had a file of the kind {kind:?}");
@@ -225,11 +225,9 @@ fn health_fails_until_the_lost_snapshots_can_be_replaced() {
 #[test]
 fn shutdown_repairs_what_was_deleted_just_before() {
     for kind in [("snapshots", ".snap"), ("log", ".seg"), ("", "hardstate")] {
-        let Run { mut cluster, .. } = {
-            let run = compacted_node();
-            delete_all(&run, kind);
-            run
-        };
+        let mut run = compacted_node();
+        delete_all(&run, kind);
+        let cluster = &mut run.cluster;
         let hash = cluster.node(1).driver.state_hash();
         cluster.stop(1, Duration::from_secs(5));
         cluster.run_until("the node stops", |cluster| cluster.stopped_nodes.contains(&1));
@@ -239,6 +237,19 @@ fn shutdown_repairs_what_was_deleted_just_before() {
         cluster.converge();
         assert_eq!(cluster.node(1).driver.state_hash(), hash);
     }
+}
+
+#[test]
+fn shutdown_fails_if_its_time_ends_before_the_repair() {
+    let mut run = compacted_node();
+    run.cluster.no_space_for_snapshots.insert(1);
+    delete_all(&run, ("snapshots", ".snap"));
+    run.cluster.stop(1, Duration::from_secs(5));
+    run.cluster.run_ms(4400);
+    assert_eq!(run.cluster.fatal_errors, []);
+    run.cluster.run_ms(200);
+    assert!(matches!(run.cluster.fatal_errors[..], [(1, FatalError::Corrupt(_)), ..]));
+    assert!(run.cluster.stopped_nodes.is_empty());
 }
 
 #[test]

@@ -267,3 +267,16 @@ fn log_leaves_the_space_for_snapshots_however_slowly_files_are_removed() {
     // With seed 51, a follower begins a fourth interval while it still removes the first.
     (0..seeds).chain([51]).for_each(overwrite_with_slow_removals);
 }
+
+#[test]
+fn health_fails_while_the_volume_cannot_be_measured() {
+    let (mut cluster, _) = Cluster::start_and_settle(on_disk_spec(1));
+    cluster.unmeasurable_volumes.insert(1);
+    cluster.run_ms(5000);
+    assert_eq!(health_codes(&mut cluster, 1), [""; 0]);
+    cluster.run_ms(7000);
+    assert_eq!(health_codes(&mut cluster, 1), ["volume_unmeasured"]);
+    cluster.unmeasurable_volumes.clear();
+    cluster.run_ms(1100);
+    assert_eq!(health_codes(&mut cluster, 1), [""; 0]);
+}

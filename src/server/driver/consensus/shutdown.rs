@@ -62,17 +62,17 @@ impl RaftHandle {
         }
     }
 
-    /// Starts a graceful shutdown that finishes by `deadline`.
-    pub(crate) fn start_shutdown(&mut self, deadline: Time) {
+    /// Starts a graceful shutdown that finishes by `deadline`. Returns the latest time at which the
+    /// log must be closed.
+    pub(crate) fn start_shutdown(&mut self, deadline: Time) -> Time {
         assert!(!self.is_stopping(), "a node shuts down once");
         let remaining = deadline.since(self.outbox.now);
         let close_time = LOG_CLOSE_TIME.min(remaining / 2);
         // Draining and the leadership transfer each get half of the time before the log is closed.
         let transfer_at = self.outbox.now + (remaining - close_time) / 2;
-        self.shutdown = ShutdownState::Draining {
-            transfer_at,
-            deadline: self.outbox.now + (remaining - close_time),
-        };
+        let deadline = self.outbox.now + (remaining - close_time);
+        self.shutdown = ShutdownState::Draining { transfer_at, deadline };
+        deadline
     }
 
     /// Moves to the next shutdown phase if the current one has completed or timed out.

@@ -16,6 +16,9 @@ use crate::driver::consensus::{HealthProblem, NodeEvent, RaftHandle};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How often a check reads the small files from the device.
+const THOROUGH_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
 /// A sync that queues behind one step waits for about a millisecond, even on a slow cloud disk.
 const SCRUB_STEP_BYTES: u64 = 128 << 10;
 const SCRUB_BYTES_PER_SECOND: f64 = (1 << 20) as f64;
@@ -34,6 +37,7 @@ const MAX_SCRUB_REST: Duration = Duration::from_secs(3600);
 pub(super) struct CheckQueue {
     /// `None` if the node keeps nothing on disk.
     check_at: Option<Time>,
+    thorough_check_at: Time,
     /// Also `None` while a step is running.
     scrub_at: Option<Time>,
     is_checking: bool,
@@ -46,13 +50,18 @@ pub(super) struct CheckQueue {
 impl CheckQueue {
     pub(super) fn start(now: Time) -> CheckQueue {
         let (check_at, scrub_at) = (Some(now + CHECK_INTERVAL), Some(now + MIN_SCRUB_REST));
-        CheckQueue { check_at, scrub_at, ..CheckQueue::default() }
+        let thorough_check_at = now + THOROUGH_CHECK_INTERVAL;
+        CheckQueue { check_at, thorough_check_at, scrub_at, ..CheckQueue::default() }
     }
 
     pub(super) fn next_check(&mut self, now: Time) -> Option<FileWork> {
         self.check_at.filter(|at| *at <= now)?;
         (self.check_at, self.is_checking) = (Some(now + CHECK_INTERVAL), true);
-        Some(FileWork::CheckFiles)
+        let is_thorough = self.thorough_check_at <= now;
+        if is_thorough {
+            self.thorough_check_at = now + THOROUGH_CHECK_INTERVAL;
+        }
+        Some(FileWork::CheckFiles { is_thorough })
     }
 
     pub(super) fn next_discard(&mut self) -> Option<FileWork> {
@@ -69,7 +78,7 @@ impl CheckQueue {
         self.check_at.into_iter().chain(self.scrub_at).min()
     }
 
-    pub(super) fn check_now(&mut self, now: Time) {
+    fn check_now(&mut self, now: Time) {
         self.check_at = self.check_at.and(Some(now));
     }
 
@@ -100,20 +109,25 @@ pub(super) struct FileDamage {
     /// The members' reads that have failed, each with its ticket and its first entry. They wait for
     /// the next check, since the core repeats a read at once.
     failed_reads: Vec<(Member, u64, Index)>,
+    /// Until when a shutdown keeps the log open, for a last check and any repair.
+    pub(super) stop_delayed_until: Option<Time>,
 }
 
 impl Log {
-    /// Checks the files at once, instead of within a second.
-    pub(crate) fn request_file_check(&mut self, now: Time) {
+    /// Checks the files at the start of a shutdown, since the memory may have the only copy of some
+    /// data. The log stays open until they are intact, or until `deadline`.
+    pub(crate) fn check_before_stop(&mut self, now: Time, deadline: Time) {
         self.files.checks.check_now(now);
+        self.files.checks.thorough_check_at = now;
+        self.damage.stop_delayed_until = Some(deadline);
     }
 
-    /// Whether a check is due or running, or the log is damaged.
-    pub(crate) fn has_pending_repair(&self, now: Time) -> bool {
-        let checks = &self.files.checks;
-        checks.is_checking
-            || checks.check_at.is_some_and(|at| at <= now)
-            || self.damage.log.is_some()
+    pub(crate) fn release_stop_if_repaired(&mut self, now: Time, has_lost_snapshot: bool) {
+        let (checks, damage) = (&self.files.checks, &mut self.damage);
+        let is_checking = checks.is_checking || checks.check_at.is_some_and(|at| at <= now);
+        let is_damaged =
+            has_lost_snapshot || damage.log.is_some() || damage.rewrite_error.is_some();
+        damage.stop_delayed_until.take_if(|until| *until <= now || !(is_checking || is_damaged));
     }
 
     /// Handles everything but the lost snapshots.
@@ -167,7 +181,7 @@ impl Log {
     /// Finds out at once what the next step of a repair is.
     pub(super) fn on_segments_changed(&mut self, now: Time) {
         if self.damage.log.is_some() {
-            self.request_file_check(now);
+            self.files.checks.check_now(now);
         }
     }
 
@@ -199,20 +213,21 @@ impl Log {
         self.writes.is_disk_full() || self.damage.has_read_error
     }
 
-    /// `lost_snapshot` describes a snapshot that has yet to be replaced.
-    pub(crate) fn file_problem(&self, lost_snapshot: Option<String>) -> Option<HealthProblem> {
+    /// What has yet to be repaired. `lost_snapshot` describes a snapshot that is part of that.
+    pub(crate) fn describe_damage(&self, lost_snapshot: Option<String>) -> Option<String> {
+        let small_file = self.damage.rewrite_error.as_ref().map(|error| {
+            format!("a file is missing or damaged, and can't be written again: {error}")
+        });
         let log = self.damage.log.as_ref().map(|damage| damage.description.clone());
-        let message = match (log.or(lost_snapshot), &self.damage.rewrite_error) {
-            (_, Some(error)) => format!(
-                "a file is missing or damaged, and the node can't write it again: {error}. Remove \
-                 that cause, and don't stop the node until then"
-            ),
-            (Some(damage), None) => format!(
-                "{damage}. The node is replacing it with a snapshot of its memory, for which it may \
-                 need free space and a leader. Don't stop it until then"
-            ),
-            (None, None) => return None,
-        };
+        small_file.or(log).or(lost_snapshot)
+    }
+
+    pub(crate) fn file_problem(&self, lost_snapshot: Option<String>) -> Option<HealthProblem> {
+        let message = format!(
+            "{}. The node is replacing the file from its memory, for which it may need free space \
+             and a leader. Don't stop it until then",
+            self.describe_damage(lost_snapshot)?
+        );
         Some((HealthCode::BadRead, message))
     }
 }

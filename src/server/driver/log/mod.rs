@@ -113,7 +113,8 @@ impl Log {
     }
 
     pub(crate) fn deadline(&self) -> Option<Time> {
-        earliest([self.writes.deadline(), self.files.deadline(), self.next_check_at()])
+        let stop_at = self.damage.stop_delayed_until;
+        earliest([self.writes.deadline(), self.files.deadline(), self.next_check_at(), stop_at])
     }
 }
 
@@ -180,7 +181,8 @@ impl Log {
 
     /// Submits the next task to the log thread if it is idle. Returns whether a task was submitted.
     pub(crate) fn start_write(&mut self, consensus: &mut RaftHandle, pacing: WritePacing) -> bool {
-        if consensus.is_closing_log() && self.writes.is_running() {
+        let may_close = consensus.is_closing_log() && self.damage.stop_delayed_until.is_none();
+        if may_close && self.writes.is_running() {
             let raft = consensus.raft();
             self.writes.queue_metadata(MetadataUpdate::Shutdown(ShutdownRecord {
                 term: raft.hard_state().term,

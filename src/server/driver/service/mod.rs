@@ -55,7 +55,7 @@ pub trait MachineService: StreamService + Any + Send {
     fn as_custom(&self) -> Option<&dyn CustomMachineService> {
         None
     }
-    /// The last checkpoint of the state that a node starts with. A snapshot ends with one.
+    /// The last checkpoint of the state that a node starts with. The end of a snapshot counts as one.
     fn initial_checkpoint(&self) -> Option<CheckpointReport> {
         let index = self.common().applied().index;
         (index > Index::ZERO).then(|| CheckpointReport { index, hash: self.state_hash() })

@@ -1,5 +1,5 @@
-//! Takes snapshots of this node's state. A snapshot starts at a checkpoint, and is written from an
-//! *image*, a point-in-time view of the state.
+//! Takes snapshots of this node's state. A snapshot starts at a checkpoint, unless it replaces a
+//! lost file. It is written from an *image*, a point-in-time view of the state.
 //!
 //! The file thread writes the snapshot in *steps*. Client writes meanwhile copy the pages that they
 //! share with the image, and a *pacer* balances them against the snapshot's progress.
@@ -39,7 +39,7 @@ impl SnapshotManager {
         self.schedule.is_retry_due(now) || self.schedule.is_overdue()
     }
 
-    /// Starts a snapshot at the checkpoint `last`, which was just applied. `hash` is the state hash
+    /// Starts a snapshot at the entry `last`, which was just applied. `hash` is the state hash
     /// there.
     pub(crate) fn start_snapshot(
         &mut self,

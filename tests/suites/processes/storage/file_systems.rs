@@ -11,6 +11,8 @@ use raft_test_cluster::harness::{
 use rustix::process::Signal;
 
 /// `mkfs.xfs` rejects smaller volumes.
+use super::reuse::write_and_compact;
+
 const XFS_MIB: u64 = 320;
 
 fn start_on(mount: fn(&Path, u64) -> TestVolume) -> (Cluster, TestVolume) {
@@ -212,6 +214,22 @@ fn node_survives_full_xfs_after_its_files_were_cloned() {
         !run(&mut filefrag).expect_code(0).contains("shared")
     });
     assert_survives_full_disk(&mut cluster, &volume);
+}
+
+/// XFS frees the blocks of a removed file only after the call has returned.
+#[test]
+#[ignore = "needs root, mkfs.xfs and --full"]
+fn snapshot_gets_the_space_that_is_kept_for_reuse_on_xfs() {
+    let (cluster, volume) = start_on(mount_xfs);
+    for _ in 0..5 {
+        wait_until("files for reuse", || {
+            write_and_compact(&cluster, 0);
+            !data_files(&cluster, 1, "log", "spare").is_empty()
+        });
+        volume.fill();
+        cluster.ctl("snapshot trigger");
+        volume.release_space();
+    }
 }
 
 #[test]

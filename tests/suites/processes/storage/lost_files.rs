@@ -47,8 +47,8 @@ fn nodes_replace_the_files_that_were_deleted_on_all_hosts() {
     let mut cluster = Cluster::start(&ClusterSpec::default());
     write_until_reuse(&cluster);
     for (patterns, repairs) in [
-        ("snapshots/*.snap hardstate LOCK events.jsonl", 2),
-        ("log/*.seg identity lineage", 3),
+        ("snapshots/*.snap LOCK events.jsonl", 1),
+        ("log/*.seg identity hardstate lineage", 4),
         ("log snapshots", 2),
     ] {
         cluster.client().put_until_acked(patterns, "deleted");
