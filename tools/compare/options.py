@@ -6,6 +6,7 @@ from pathlib import Path
 
 from clusters import Build, require_installed, require_program
 from processes import ROOT, TARGET, run
+from results import Rounds
 
 PEERS_TARGET = TARGET / "compare"
 PEERS_PACKAGE = ("--manifest-path", ROOT / "tools/compare/peers/Cargo.toml", "--target-dir", PEERS_TARGET)
@@ -30,7 +31,7 @@ class Options:
     peers: Path | None
     baseline: Path | None
     directory: Path
-    rounds: int
+    rounds: Rounds
     smoke: bool
 
     def scaled(self, amount: float) -> float:

@@ -1,13 +1,19 @@
-"""Alternating rounds, their medians, and Markdown tables."""
+"""Alternating rounds that are repeated if disturbed, their medians, and Markdown tables."""
 
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from statistics import median
 from typing import TypeVar
 
+from disturbance import HostUsage, read_host_usage
+
 T = TypeVar("T")
 Metrics = dict[str, float]
+
+# A round with less throughput was disturbed by something that this host doesn't show.
+MIN_SHARE_OF_BEST = 2 / 3
+KEPT = "**kept**"
 
 
 def alternate(systems: Sequence[T], rounds: int) -> Iterator[T]:
@@ -35,14 +41,57 @@ class Results:
         return [first, *others, *(ratio(first, other) for other in others)]
 
 
-def measure_rounds(title: str, systems: Iterable[str], rounds: int, measure: Callable[[str], Metrics]) -> Results:
-    results: dict[str, list[Metrics]] = {system: [] for system in systems}
-    for system in alternate(list(results), rounds):
-        metrics = measure(system)
-        results[system].append(metrics)
-        values = " ".join(f"{name}={round(value, 3)}" for name, value in metrics.items())
-        print(f"{title} | round {len(results[system])} | {system} | {values}", file=sys.stderr)
-    return Results(results)
+@dataclass(frozen=True)
+class Rounds:
+    count: int
+    # How often one system's round is repeated while it is disturbed.
+    max_repeats: int
+    read_usage: Callable[[], HostUsage] = read_host_usage
+    # The rows for `take_disturbed`.
+    disturbed: list[list[str]] = field(default_factory=list)
+
+    def take_disturbed(self, section: str) -> "Table":
+        """Lists the disturbed rounds since the last call."""
+        rows = self.disturbed.copy()
+        self.disturbed.clear()
+        is_any_kept = any(row[-1] == KEPT for row in rows)
+        note = "The figures above include the rounds that were kept. Measure again on an idle host." * is_any_kept
+        header = ["Disturbed load", "System", "Round", "Reason", "Outcome"]
+        return Table(f"{section}: disturbed rounds", header, rows, note, text_columns=len(header))
+
+
+def slow_rates(metrics: Metrics, rounds: Sequence[Metrics]) -> Iterator[str]:
+    """Compares with the best round, because a disturbance only slows a system down, and may last for most rounds."""
+    for name, value in metrics.items():
+        if name.rpartition(".")[2] == "rate":
+            best = max(other.get(name, 0) for other in rounds)
+            if value < MIN_SHARE_OF_BEST * best:
+                yield f"{name} was {value:,.0f}, and {best:,.0f} in another round"
+
+
+def measure_rounds(title: str, systems: Iterable[str], rounds: Rounds, measure: Callable[[str], Metrics]) -> Results:
+    """Repeats the disturbed rounds after all others, when the disturbance may have passed. A repetition replaces its
+    round even if it is slower."""
+    results: dict[str, dict[int, Metrics]] = {system: {} for system in systems}
+    order = alternate(list(results), rounds.count)
+    pending = slots = [(system, index // len(results) + 1) for index, system in enumerate(order)]
+    competition = {}
+    for repeats in range(rounds.max_repeats + 1):
+        for system, number in pending:
+            before = rounds.read_usage()
+            metrics = results[system][number] = measure(system)
+            competition[system, number] = rounds.read_usage().disturbances_since(before)
+            values = " ".join(f"{name}={round(value, 3)}" for name, value in metrics.items())
+            print(f"{title} | round {number} | {system} | {values}", file=sys.stderr)
+        pending = []
+        outcome = "repeated" if repeats < rounds.max_repeats else KEPT
+        for system, number in slots:
+            slow = slow_rates(results[system][number], list(results[system].values()))
+            if reasons := "; ".join([*competition[system, number], *slow]):
+                pending.append((system, number))
+                rounds.disturbed.append([title, system, str(number), reasons, outcome])
+                print(f"{title} | round {number} | {system} | disturbed, {outcome}: {reasons}", file=sys.stderr)
+    return Results({system: list(by_number.values()) for system, by_number in results.items()})
 
 
 def comparison_header(systems: Iterable[str]) -> list[str]:

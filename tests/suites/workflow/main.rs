@@ -5,6 +5,7 @@
 
 mod checkout;
 mod ci;
+mod compare;
 mod features;
 mod instructions;
 mod soak;
