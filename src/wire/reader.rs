@@ -62,6 +62,8 @@ pub struct FrameReader {
     /// The tagged fields of the remote side's handshake message.
     tags: HelloTags,
     traffic: TrafficKind,
+    /// See [`FrameReader::with_explicit_allocation`].
+    has_explicit_allocation: bool,
 }
 
 /// The result of [`FrameReader::fill`].
@@ -126,7 +128,66 @@ impl FrameReader {
             pending_handshake,
             tags: HelloTags::default(),
             traffic,
+            has_explicit_allocation: false,
         }
+    }
+
+    /// Makes the reader stop at the beginning of each request over 64 KiB, until the caller has
+    /// called [`FrameReader::allocate_frame`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_explicit_allocation(self) -> FrameReader {
+        FrameReader { has_explicit_allocation: true, ..self }
+    }
+
+    /// The length of the request at which the reader has stopped, if any.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn unallocated_frame_len(&self) -> Option<usize> {
+        if self.filled == 0 || !self.has_explicit_allocation {
+            return None;
+        }
+        let length = self.filled + self.missing_bytes()?;
+        (self.needs_explicit_allocation(length) && length > self.buffer.len()).then_some(length)
+    }
+
+    /// Allocates a buffer for exactly the request at which the reader has stopped.
+    #[doc(hidden)]
+    pub fn allocate_frame(&mut self) {
+        if let Some(length) = self.unallocated_frame_len() {
+            self.replace_buffer(length);
+        }
+    }
+
+    /// Whether the reader has grown its buffer, to read more at a time.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub const fn has_grown(&self) -> bool {
+        self.read_size > INITIAL_READ_BYTES
+    }
+
+    /// Frees the buffer space that holds no data.
+    #[doc(hidden)]
+    pub fn shrink(&mut self) {
+        if self.has_grown() {
+            self.replace_buffer(self.filled);
+        }
+    }
+
+    /// Moves the buffered bytes to a buffer of this length. The reads after it start small again.
+    fn replace_buffer(&mut self, length: usize) {
+        let mut buffer = BytesMut::zeroed(length);
+        buffer[..self.filled].copy_from_slice(&self.buffer[..self.filled]);
+        (self.buffer, self.read_size) = (buffer, INITIAL_READ_BYTES);
+    }
+
+    #[inline]
+    fn needs_explicit_allocation(&self, frame_len: usize) -> bool {
+        frame_len > MAX_CLIENT_READ_BYTES
+            && self.has_explicit_allocation
+            && self.traffic == TrafficKind::Requests
     }
 
     /// Reads from `source` until it would block or reaches EOF, until `budget` bytes have been
@@ -401,6 +462,9 @@ impl FrameReader {
     fn reserve_read_space(&mut self) -> bool {
         let spare_len = self.buffer.len() - self.filled;
         let Some(missing_bytes) = self.missing_bytes() else { return spare_len >= MIN_READ_BYTES };
+        if self.needs_explicit_allocation(self.filled + missing_bytes) {
+            return spare_len >= missing_bytes;
+        }
         // If growing would copy only a few bytes, require at least half the read size, so that one
         // read gets all available data.
         let is_cheap_to_copy = self.filled <= MIN_READ_BYTES;

@@ -185,6 +185,14 @@ impl TlsSession {
         }
     }
 
+    /// Keeps only the unread part of the read buffer, for a caller that won't read for a while.
+    pub fn shrink_read_buffer(&mut self) {
+        if self.read_buf.len() > self.unread.len() {
+            self.read_buf = self.read_buf[self.unread.clone()].to_vec();
+            self.unread = 0..self.read_buf.len();
+        }
+    }
+
     /// Reads bytes that are already decrypted. Returns `None` if there are none yet.
     pub(super) fn read_buffered(&mut self, buf: &mut [u8]) -> io::Result<Option<usize>> {
         if let Some(tls_error) = &self.error {
@@ -231,7 +239,7 @@ impl TlsSession {
     }
 
     fn fill_read_buf(&mut self, source: &mut impl Read) -> io::Result<()> {
-        if self.read_buf.is_empty() {
+        if self.read_buf.len() < READ_BUFFER_BYTES {
             self.read_buf = SPARE_BUFFER.take();
             self.read_buf.resize(READ_BUFFER_BYTES, 0);
         }

@@ -175,7 +175,7 @@ impl<S: Read + Write> Connection<S> {
         transport: Transport,
         now: Time,
     ) -> Connection<S> {
-        let reader = FrameReader::inbound();
+        let reader = FrameReader::inbound().with_explicit_allocation();
         Connection {
             transport,
             ..Connection::new(stream, remote_addr, ConnectionStage::Accepted, reader, now)
@@ -246,6 +246,14 @@ impl<S: Read + Write> Connection<S> {
         )?;
         self.traffic.bytes_in += result.bytes as u64;
         Ok(result)
+    }
+
+    /// Frees the space in the receive buffers that holds no data.
+    pub(crate) fn shrink_receive_buffers(&mut self) {
+        self.reader.shrink();
+        if let Transport::Tls(session) = &mut self.transport {
+            session.shrink_read_buffer();
+        }
     }
 
     /// Whether all queued data has been written to the socket.

@@ -5,7 +5,7 @@
 //!
 //! A connection `is_readable` while its socket may have data, and `is_ready` while it is queued to
 //! be read. The constants below limit the bytes per iteration, and `self.budget` limits the
-//! requests.
+//! requests. A large request may have to wait for memory (`receive_buffers.rs`).
 
 use std::io;
 
@@ -120,10 +120,20 @@ impl<I: Io> Server<I> {
         self.budget.start_client();
         let mut remaining_bytes = max_bytes;
         // Process the buffered frames before reading more.
-        while self.process_frames(id)? {
+        loop {
+            let can_read_more = self.process_frames(id)?;
+            self.release_consumed_frame(id);
             let Some(connection) = self.connections.get_mut(id) else { break };
-            if !connection.is_readable || matches!(connection.stage, ConnectionStage::Connecting(_))
+            if !can_read_more
+                || !connection.is_readable
+                || matches!(connection.stage, ConnectionStage::Connecting(_))
             {
+                break;
+            }
+            if let Some(frame_bytes) = connection.reader.unallocated_frame_len() {
+                if self.reserve_frame(id, frame_bytes) {
+                    continue;
+                }
                 break;
             }
             if remaining_bytes == 0 {
@@ -138,6 +148,7 @@ impl<I: Io> Server<I> {
             {
                 connection.is_readable = false;
             }
+            let has_grown = connection.reader.has_grown() && !connection.stage.is_peer();
             if !matches!(connection.transport, Transport::Plain) {
                 if was_in_handshake {
                     self.tls.count_handshake_step();
@@ -156,6 +167,9 @@ impl<I: Io> Server<I> {
                 }
             };
             remaining_bytes -= fill_result.bytes;
+            if has_grown {
+                self.schedule_buffer_check();
+            }
             if let NodePhase::Serving(serving) = &mut self.phase {
                 serving.driver.record_arrival_time(self.io.now());
             }

@@ -26,6 +26,7 @@ mod inbound;
 mod link_quality;
 mod monitoring;
 mod peer_identity;
+mod receive_buffers;
 mod rejections;
 mod reload;
 mod revocations;
@@ -57,6 +58,7 @@ use self::parts::own_hosts::OwnHosts;
 use self::parts::packet_loss::LossDetector;
 use self::parts::phase::{BootstrappingState, NodePhase};
 use self::parts::priority::LeaderPriority;
+use self::parts::receive_budget::ReceiveBudget;
 pub use self::parts::settings::NodeSettings;
 use self::parts::timers::TimerKind;
 use self::parts::tls::TlsState;
@@ -102,6 +104,9 @@ pub struct Server<I: Io> {
     deadlines: Deadlines<TimerKind>,
     connections: ConnectionTable<I::Stream>,
     budget: RequestBudget,
+    receive_budget: ReceiveBudget,
+    /// Whether `deadlines` has a `BufferCheck`, which saves a lookup for each read.
+    is_buffer_check_scheduled: bool,
     listener: ListenerState,
     dialer: Dialer,
     /// The established connections to each member.
@@ -168,6 +173,8 @@ impl<I: Io> Server<I> {
             deadlines: Deadlines::new(),
             connections: ConnectionTable::new(),
             budget: RequestBudget::default(),
+            receive_budget: ReceiveBudget::default(),
+            is_buffer_check_scheduled: false,
             listener: ListenerState::new(),
             dialer,
             links: PeerLinks::default(),
@@ -396,6 +403,7 @@ impl<I: Io> Server<I> {
                 }
                 TimerKind::HostLookup(id) => self.handle_waiting_hello(id)?,
                 TimerKind::SourceCheck => self.check_announced_sources(),
+                TimerKind::BufferCheck => self.check_receive_buffers(),
                 TimerKind::CommitWrite => self.write_commit_index(),
                 TimerKind::CommitSync => self.sync_commit_index(),
                 TimerKind::AcceptRetry => self.listener.set_ready(true),

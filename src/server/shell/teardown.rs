@@ -69,6 +69,7 @@ impl<I: Io> Server<I> {
     pub(super) fn close_with_level(&mut self, level: Level, id: ConnectionId, reason: &str) {
         let Some(mut connection) = self.connections.remove(id) else { return };
         self.io.deregister(&mut connection.stream);
+        self.release_frame(id);
         for timer in [
             TimerKind::Handshake(id),
             TimerKind::Closing(id),

@@ -316,3 +316,40 @@ fn write_request(command_len: usize) -> (Bytes, Request) {
     let request = Request { id: 1, timeout_ms: 0, body };
     (encode_to_bytes(|out| request.encode(out)), request)
 }
+
+fn write_frame(command_bytes: usize) -> BytesMut {
+    let (mut frame, body) = (BytesMut::new(), RequestBody::Write(vec![7; command_bytes].into()));
+    Request { id: 1, timeout_ms: 0, body }.encode(&mut frame);
+    frame
+}
+
+#[test]
+fn large_request_is_read_only_into_its_allocation() {
+    let frame = write_frame(1 << 20);
+    let stream = [&frame[..], &frame[..]].concat();
+    let mut source = &stream[..];
+    let mut reader = FrameReader::after_handshake(TrafficKind::Requests).with_explicit_allocation();
+    for _ in 0..2 {
+        assert_eq!(reader.fill(&mut source, usize::MAX).unwrap().bytes, 4 << 10);
+        assert_eq!(reader.unallocated_frame_len(), Some(frame.len()));
+        reader.allocate_frame();
+        reader.fill(&mut source, usize::MAX).unwrap();
+        assert!(reader.next_frame().unwrap().is_some());
+        assert_eq!((reader.pending_bytes(), reader.unallocated_frame_len()), (0, None));
+    }
+}
+
+#[test]
+fn shrinking_keeps_partial_frame_and_returns_to_small_reads() {
+    let frame = write_frame(40 << 10);
+    let (head, tail) = frame.split_at(frame.len() - 100);
+    let mut reader = FrameReader::after_handshake(TrafficKind::Requests);
+    reader.fill(&mut &head[..], usize::MAX).unwrap();
+    assert!(reader.has_grown());
+    reader.shrink();
+    assert!(!reader.has_grown());
+    let mut socket = MockSocket::new(Bytes::copy_from_slice(tail), [100]);
+    reader.fill(&mut socket, usize::MAX).unwrap();
+    assert!(socket.max_buf_len <= 4 << 10, "{}", socket.max_buf_len);
+    assert!(reader.next_frame().unwrap().is_some());
+}

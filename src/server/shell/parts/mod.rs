@@ -14,6 +14,7 @@ pub(super) mod own_hosts;
 pub(super) mod packet_loss;
 pub(super) mod phase;
 pub(super) mod priority;
+pub(super) mod receive_budget;
 pub(super) mod settings;
 pub(super) mod timers;
 pub(super) mod tls;

@@ -19,6 +19,8 @@ pub(crate) enum TimerKind {
     HostLookup(ConnectionId),
     /// Checks whether the host's source addresses have changed.
     SourceCheck,
+    /// Looks for stalled requests, and for the grown receive buffers of idle clients.
+    BufferCheck,
     /// Writes the commit index.
     CommitWrite,
     /// Syncs the commit index.

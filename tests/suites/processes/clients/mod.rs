@@ -6,6 +6,7 @@ pub(crate) mod coordination;
 mod errors;
 mod guard_failures;
 mod guards;
+mod large_requests;
 mod limits;
 mod watch;
 mod watch_starts;
