@@ -275,11 +275,23 @@ impl Driver {
         capacity.defragment_step(consensus, replica, execution);
     }
 
+    fn repair_files(&mut self) {
+        let Driver { consensus, log, replica, snapshots, execution, .. } = self;
+        let (applied, is_custom) = (replica.common_state().applied(), replica.has_custom_machine());
+        // A job may be applying entries to a custom state machine. Another job will hash it.
+        let is_state_known =
+            !(replica.is_loading_in_place() || is_custom && execution.is_running());
+        if snapshots.repair(consensus, log, applied.index) && is_state_known {
+            let hash = if is_custom { 0 } else { replica.machine().state_hash() };
+            self.start_snapshot(applied, hash);
+        }
+    }
+
     fn continue_shutdown(&mut self) {
         if self.consensus.is_stopping() {
             let PendingWork { proposal_count, read_count, .. } = self.pending_work();
             let is_drained = proposal_count == 0 && read_count == 0 && self.execution.is_idle();
-            if let Some(error) = self.unrepaired_at_stop() {
+            if let Some(error) = self.snapshots.unrepaired_at_stop(&self.consensus, &self.log) {
                 return self.consensus.fail(error);
             }
             self.consensus.advance_shutdown(is_drained, self.log.writes().is_stopped());

@@ -22,7 +22,6 @@ mod certificates;
 mod clients;
 mod consensus;
 mod execution;
-mod file_repair;
 mod flow;
 mod log;
 mod members;

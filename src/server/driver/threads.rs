@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use raft_consensus::Input;
 use raft_model::Time;
 use raft_storage::{FileReport, LogReport, StorageError};
 
@@ -35,7 +36,11 @@ impl Driver {
             FileResult::Entries(batch) => replica.on_entries_read(batch),
             FileResult::EntriesMissing(first) => replica.on_entries_missing(consensus, first),
             FileResult::Space(space) => capacity.record_disk_space(consensus.now(), space),
-            FileResult::LostSnapshots(lost) => self.on_snapshots_lost(lost),
+            FileResult::LostSnapshots(lost) => {
+                lost.into_iter().for_each(|id| consensus.handle(Input::SnapshotLost(id)));
+                // A shutdown must see the loss together with the end of the check.
+                self.process_consensus_outputs();
+            }
             FileResult::Snapshot(report) => {
                 if let Some(state) = snapshots.on_file_report(consensus, clients, log, report) {
                     self.activate_snapshot(state);

@@ -25,6 +25,8 @@ use std::fmt;
 use std::io;
 use std::path::Path;
 
+use crate::StorageError;
+
 /// How a file is opened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AccessMode {
@@ -226,4 +228,20 @@ pub(super) fn read_small_file(
     let mut bytes = vec![0; file.length()?.min(max_bytes) as usize];
     file.read_at(0, &mut bytes)?;
     Ok(bytes)
+}
+
+/// Whether the device has other bytes than `expected` at one of their offsets, or can't read them.
+pub(super) fn differs(
+    disk: &impl Disk,
+    path: &Path,
+    expected: impl IntoIterator<Item = (u64, impl AsRef<[u8]>)>,
+) -> bool {
+    let file = match disk.open(path, AccessMode::Scrub) {
+        Ok(file) => file,
+        Err(error) => return StorageError::disk("open", path)(error).blames_file(),
+    };
+    expected.into_iter().any(|(offset, expected)| {
+        let mut bytes = vec![0; expected.as_ref().len()];
+        file.read_at(offset, &mut bytes).is_err() || bytes != expected.as_ref()
+    })
 }

@@ -17,10 +17,10 @@ use raft_model::{
 use super::identity::{self, DirectoryIdentity, replace_file, write_temp_file};
 use crate::directory::layout::DirectoryLayout;
 use crate::disk::durable::sync_parent;
-use crate::disk::ignore_not_found;
 use crate::disk::page::{
     MAX_COUNTER, PAGE_BODY_OFFSET, PAGE_BYTES, PageError, PageKind, read_counter,
 };
+use crate::disk::{differs, ignore_not_found};
 use crate::{AccessMode, Disk, DiskFile, Inode, StorageError};
 
 pub(crate) const PAGE_KIND: PageKind = PageKind { magic: "RAFTHARD", format: 1 };
@@ -362,9 +362,13 @@ impl<D: Disk> SharedHardState<D> {
             let Ok(status) = ignore_not_found(disk.status(&layout.hard_state)) else {
                 return false;
             };
-            let is_damaged = || match read(disk, layout, AccessMode::Scrub) {
-                Ok(loaded) => loaded.outdated_copy.is_some() || loaded.record != *record,
-                Err(error) => error.blames_file(),
+            // Decoding wouldn't give the same record, because the encoding rounds.
+            let is_damaged = || {
+                differs(
+                    disk,
+                    &layout.hard_state,
+                    COPY_OFFSETS.map(|at| (at as u64, record.encode())),
+                )
             };
             status.is_none_or(|status| status.inode != *inode || status.bytes < FILE_BYTES as u64)
                 || is_thorough && is_damaged()

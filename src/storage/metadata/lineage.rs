@@ -14,8 +14,8 @@ use raft_model::{ByteReader, Lineage, LogId, Provenance};
 use super::hard_state::HardStateRecord;
 use super::identity::DirectoryIdentity;
 use crate::directory::layout::DirectoryLayout;
-use crate::disk::ignore_not_found;
 use crate::disk::page::{PAGE_BYTES, PageKind};
+use crate::disk::{differs, ignore_not_found};
 use crate::threads::shared::SharedStorage;
 use crate::{
     AccessMode, Disk, DiskFile, ErrorClass, Inode, IoCause, LineageReport, LineageWork,
@@ -174,15 +174,12 @@ impl<D: Disk> LineageFile<D> {
         let (Some((_, inode)), path) = (&self.file, &shared.layout.lineage) else { return false };
         let Ok(status) = ignore_not_found(shared.disk.status(path)) else { return false };
         let is_damaged = || {
-            let Ok(file) = shared.disk.open(path, AccessMode::Scrub) else { return false };
-            let differs = |offset, expected: &[u8]| {
-                let mut page = vec![0; expected.len()];
-                file.read_at(offset, &mut page).is_err() || page != expected
-            };
-            differs(UNSYNCED_OFFSET, &self.unsynced_page)
-                || self
-                    .next_copy
-                    .is_some_and(|next| differs(SYNCED_OFFSETS[1 - next], &self.synced_page))
+            let synced = self.next_copy.map(|next| (SYNCED_OFFSETS[1 - next], &self.synced_page));
+            differs(
+                &shared.disk,
+                path,
+                synced.into_iter().chain([(UNSYNCED_OFFSET, &self.unsynced_page)]),
+            )
         };
         status.is_none_or(|status| status.inode != *inode) || is_thorough && is_damaged()
     }

@@ -149,3 +149,13 @@ fn check_writes_a_damaged_file_again() {
         assert_eq!(stored_commit(&disk.after_power_loss(&mut || false)), 7);
     }
 }
+
+#[test]
+fn check_leaves_a_hard_state_alone_that_its_file_has_rounded() {
+    let (_disk, mut node) = node_with_commands(1, 10);
+    let pledge = std::time::Duration::from_micros(1500);
+    let hard_state = HardState { pledge, ..hard_state_in_term(2) };
+    node.writer.perform(hard_state_work(hard_state, log_id(1, 2))).unwrap();
+    let report = node.file_worker.perform(FileWork::CheckFiles { is_thorough: true }).unwrap();
+    assert!(matches!(&report, FileReport::Checked(check) if check.rewritten.is_empty()));
+}

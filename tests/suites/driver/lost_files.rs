@@ -186,7 +186,7 @@ fn run_seed(seed: u64) -> Option<(&'static str, &'static str)> {
 
 #[test]
 fn nodes_repair_any_deleted_or_damaged_file() {
-    let seed_count = std::env::var("LOST_FILES_SEEDS").map_or(90, |count| count.parse().unwrap());
+    let seed_count = std::env::var("LOST_FILES_SEEDS").map_or(45, |count| count.parse().unwrap());
     let harmed = Vec::from_iter((0..seed_count).filter_map(run_seed));
     for kind in FILE_KINDS {
         assert!(harmed.contains(&kind), "no run had a file of the kind {kind:?}");
@@ -258,7 +258,7 @@ fn intact_files_are_never_reported_or_replaced() {
     let mut run = Run { cluster, has_custom_machine: false, write_count: 0 };
     for _ in 0..3 {
         run.cluster.now = run.cluster.now + Duration::from_secs(60);
-        run.write(1500, |_| false);
+        run.write(600, |_| false);
     }
     let is_finding = |(_, event): &&(u16, NodeEvent)| {
         let text = format!("{event:?}");

@@ -1,5 +1,5 @@
 //! Schedules the file thread's checks of the files, and tracks the damage that they have found in the
-//! log. `driver/file_repair.rs` acts on it.
+//! log. `snapshots/loss.rs` acts on it.
 //!
 //! A *check* looks for deleted files. The *scrub* reads all files, so slowly that no write notices.
 

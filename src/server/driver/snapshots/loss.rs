@@ -1,12 +1,15 @@
-//! Tracks the snapshots whose files were deleted or damaged, until a new one has replaced them.
+//! Replaces a lost snapshot, or a damaged part of the log, with a snapshot of the state in memory.
+//!
+//! The files may be lost on all nodes at once, and the cluster may be idle or without a leader. So
+//! unlike other snapshots, this one doesn't wait for a checkpoint.
 
 use raft_model::events::LogEvent;
 use raft_model::{Index, SnapshotId};
 use raft_storage::StorageError;
 
 use super::SnapshotManager;
-use crate::driver::consensus::{NodeEvent, Outbox};
-use crate::driver::log::FileQueue;
+use crate::driver::consensus::{FatalError, NodeEvent, Outbox, RaftHandle};
+use crate::driver::log::{FileQueue, Log};
 
 impl SnapshotManager {
     /// Called when the core has stopped using a snapshot. Only the newest one must be replaced: a
@@ -33,12 +36,40 @@ impl SnapshotManager {
         outbox.emit_event(NodeEvent::ReadFailed(error.to_string()));
     }
 
-    /// The entry that a new snapshot must cover, to replace a lost one.
-    pub(crate) const fn lost_index(&self) -> Option<Index> {
-        self.lost_index
+    /// Takes the next step of a repair. Returns whether that is a snapshot after the entry `applied`.
+    pub(crate) fn repair(
+        &mut self,
+        consensus: &mut RaftHandle,
+        log: &mut Log,
+        applied: Index,
+    ) -> bool {
+        self.forget_replaced_loss(consensus.outbox());
+        log.release_stop_if_repaired(consensus.now(), self.lost_index.is_some());
+        let (newest, _) = self.newest();
+        let covered = newest.min(applied).min(consensus.raft().durable_index());
+        let needed = log.repair(covered).max(self.lost_index);
+        needed.is_some_and(|index| newest < index && index <= applied)
+            && self.schedule.can_start(consensus.now())
     }
 
-    pub(crate) fn forget_replaced_loss(&mut self, outbox: &mut Outbox) {
+    /// The error for a shutdown that has closed the log before a repair was finished.
+    pub(crate) fn unrepaired_at_stop(
+        &self,
+        consensus: &RaftHandle,
+        log: &Log,
+    ) -> Option<FatalError> {
+        if !consensus.is_closing_log() || !log.writes().is_stopped() {
+            return None;
+        }
+        let damage = log.describe_damage(self.describe_loss())?;
+        Some(FatalError::Corrupt(format!(
+            "{damage}, and the node was stopped before it had replaced the file, so its next start \
+             may need the data of other nodes: stop none of them while `raft-ctl health` reports \
+             bad_read"
+        )))
+    }
+
+    fn forget_replaced_loss(&mut self, outbox: &mut Outbox) {
         let (newest, _) = self.newest();
         if let Some(lost) = self.lost_index.take_if(|lost| *lost <= newest) {
             let detail = format!("snapshot {newest} has replaced the lost snapshot {lost}");

@@ -447,7 +447,7 @@ impl SnapshotSchedule {
     }
 
     /// Whether a snapshot can start now, without following a failed one too closely.
-    pub(crate) fn can_start(&self, now: Time) -> bool {
+    pub(super) fn can_start(&self, now: Time) -> bool {
         self.active.is_none() && self.retry_at.is_none_or(|at| at <= now)
     }
 

@@ -220,13 +220,18 @@ fn node_survives_full_xfs_after_its_files_were_cloned() {
 #[test]
 #[ignore = "needs root, mkfs.xfs and --full"]
 fn snapshot_gets_the_space_that_is_kept_for_reuse_on_xfs() {
-    let (cluster, volume) = start_on(mount_xfs);
+    let (mut cluster, volume) = start_on(mount_xfs);
     for _ in 0..5 {
         wait_until("files for reuse", || {
+            (0..3).for_each(|_| cluster.client().put_until_acked("more", &"v".repeat(900_000)));
             write_and_compact(&cluster, 0);
-            !data_files(&cluster, 1, "log", "spare").is_empty()
+            cluster.ctl("snapshot trigger");
+            data_files(&cluster, 1, "log", "spare").len() >= 2
         });
+        // A running node would give that space to the filler.
+        cluster.node(1).freeze();
         volume.fill();
+        cluster.node(1).signal(Signal::CONT);
         cluster.ctl("snapshot trigger");
         volume.release_space();
     }

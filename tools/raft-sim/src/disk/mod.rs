@@ -83,6 +83,12 @@ impl SimulatedDisk {
         (state.has_performed_io, state.has_synced) = (false, false);
     }
 
+    /// Delays the next operations until `time`.
+    pub(crate) fn wait_until(&self, time: u64) {
+        let mut state = self.lock_state();
+        state.now = state.now.max(time.div_ceil(NANOS_PER_MICRO));
+    }
+
     /// Returns the time at which the operations since the last [`SimulatedDisk::start_work`]
     /// complete.
     pub(crate) fn completion_time(&self) -> u64 {

@@ -117,6 +117,8 @@ pub(crate) struct ProcessState {
     /// When the log thread first attempted its current work. Work is retried while the disk is
     /// full.
     pub(crate) log_busy_since: Option<u64>,
+    /// Until when the file thread holds the lock on the hard state, which the log thread needs.
+    pub(crate) hard_state_locked_until: u64,
     /// What the process must know about its peers.
     pub(crate) admission: AdmissionChecker,
     /// The numbered writes that the process has appended as leader.

@@ -347,6 +347,7 @@ impl Simulation {
             self.written_batches.extend(batches.iter().filter(|_| will_replay_log).cloned());
         }
         host.disk.start_work(started_at);
+        host.disk.wait_until(host.process.hard_state_locked_until);
         let result = (workers.log)(work);
         let finished_at = host.disk.completion_time().max(started_at);
         let elapsed = Duration::from_nanos(finished_at - started_at);
@@ -377,6 +378,10 @@ impl Simulation {
         let result = (workers.files)(work);
         let finished_at = host.disk.completion_time().max(self.now);
         let reported_at = finished_at + delay;
+        if matches!(&result, Ok(FileReport::Checked(check)) if check.rewritten.contains(&"hardstate"))
+        {
+            host.process.hard_state_locked_until = finished_at;
+        }
         self.maybe_persist_machine_files(host_id);
         self.maybe_interrupt_log_reset(host_id, &result, (finished_at, reported_at));
         let host = &mut self.hosts[host_id];

@@ -74,6 +74,7 @@ const MARKERS: &[Marker] = &[
     log(LogEvent::SnapshotInstalled, "nothing was applied", "begins with a snapshot"),
     log(LogEvent::SnapshotLoading, "", "loads a snapshot in place of its data"),
     log(LogEvent::SnapshotLost, "", "finds a snapshot lost or damaged"),
+    log(LogEvent::FileRepaired, "", "replaces a lost or damaged file"),
     log(LogEvent::NoRoomToReceive, "", "has no room to receive a snapshot"),
     log(LogEvent::ReceivedSnapshotIsBad, "", "refuses a snapshot that it has received"),
     ("world", "a snapshot was overtaken", "has loaded a snapshot that entries have overtaken"),
