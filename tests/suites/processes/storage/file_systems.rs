@@ -123,7 +123,7 @@ fn health_and_status_with_real_address(cluster: &mut Cluster) -> (String, String
     ctl("wait --leader --timeout 1m").expect_code(0);
     let outputs = (ctl("health --json").stdout, ctl("status --json").stdout);
     cluster.node(1).kill();
-    fs::write(cluster.config_path(), config).unwrap();
+    cluster.write_config(&config);
     outputs
 }
 

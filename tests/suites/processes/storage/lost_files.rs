@@ -60,10 +60,8 @@ fn nodes_replace_the_files_that_were_deleted_on_all_hosts() {
             for name in ["LOCK", "events.jsonl", "lineage"] {
                 wait_until(name, || cluster.data_directory(id).join(name).exists());
             }
-            let lock = File::open(cluster.data_directory(id).join("LOCK")).unwrap();
-            wait_until("the lock", || {
-                lock.try_lock().and_then(|()| Ok(lock.unlock().unwrap())).is_err()
-            });
+            let lock = cluster.data_directory(id).join("LOCK");
+            wait_until("the lock", || File::open(&lock).unwrap().try_lock().is_err());
         }
         wait_for_recovery(&cluster, &[CONVERGING, &["bad_read"]].concat());
         assert_survives_kill(&mut cluster);
@@ -151,19 +149,19 @@ fn write_last_key(cluster: &mut Cluster) {
     for id in Vec::from_iter(cluster.ids().filter(|id| cluster.is_running(*id))) {
         wait_until("the commit index to be stored", || {
             let lineage = fs::read(cluster.data_directory(id).join("lineage")).unwrap_or_default();
-            lineage
-                .get(72..80)
-                .is_some_and(|index| u64::from_le_bytes(index.try_into().unwrap()) >= commit)
+            lineage.get(72..80).is_some_and(|index| {
+                u64::from_le_bytes(index.try_into().expect("8 bytes")) >= commit
+            })
         });
     }
 }
 
 /// Overwrites a killed node's log from the last write on, so that no mark shows it to be durable.
 fn destroy_end_of_log(cluster: &Cluster, id: u16) {
-    let segment = data_files(cluster, id, "log", "seg").pop().unwrap();
+    let segment = data_files(cluster, id, "log", "seg").pop().expect("there is a segment");
     let offset = find_in_file(&segment, "the last value");
-    let file = File::options().write(true).open(segment).unwrap();
-    file.write_all_at(&[0xa5; 16_384], offset).unwrap();
+    let file = File::options().write(true).open(segment).expect("failed to open the segment");
+    file.write_all_at(&[0xa5; 16_384], offset).expect("failed to overwrite the segment");
 }
 
 #[test]
