@@ -69,10 +69,9 @@ impl<I: Io> Server<I> {
         for (id, connection) in self.connections.iter_mut() {
             if budget.is_reserved(*id) {
                 needs_next_check = true;
-                // A ready connection is waiting for this node.
-                if budget.check_stall(now, *id, connection.reader.pending_bytes())
-                    && !connection.is_ready
-                {
+                if connection.is_ready || connection.is_paused {
+                    budget.excuse_delay(now, *id);
+                } else if budget.check_stall(now, *id, connection.reader.pending_bytes()) {
                     stalled.push(*id);
                 }
             } else if let ConnectionStage::Client(_) = connection.stage

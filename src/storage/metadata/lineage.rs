@@ -141,7 +141,8 @@ pub(crate) fn rewrite_if_lost<D: Disk>(
     is_thorough: bool,
 ) -> Result<bool, StorageError> {
     let mut file = match shared.lineage.try_lock() {
-        // The lineage thread may be waiting for the disk.
+        // The lineage thread may be waiting for the disk, which only the rarer checks sit out.
+        Err(TryLockError::WouldBlock) if is_thorough => shared.lineage.lock().expect(EXPECT_LOCK),
         Err(TryLockError::WouldBlock) => return Ok(false),
         result => result.expect(EXPECT_LOCK),
     };

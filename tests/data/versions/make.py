@@ -174,6 +174,15 @@ def revoke_certificates() -> None:
         ctl("--config", "one.ini", "tls", *command.split())
 
 
+def record_archiver() -> None:
+    """Run an archiver until the cluster remembers it."""
+    endpoint = f"{HOST}:{PORTS[1]}"
+    archiver = launch(PROGRAMS / "raft-ctl", "--endpoints", endpoint, "backup", "follow", "archive")
+    dump = ("log", "dump", "--node", "1", "--type", "archiver")
+    wait_for("the archiver's record", lambda: "is up to date" in ctl(*dump, may_fail=True))
+    shut_down(archiver)
+
+
 def status():
     return node_status(PROGRAMS, f"{HOST}:{PORTS[1]}")
 
@@ -340,6 +349,7 @@ def main():
     change_members()
     if status()["feature_level"] >= 14:
         revoke_certificates()
+        record_archiver()
     # Only a change of the state is followed by a point.
     ctl("put", "members", "changed")
     before = settled()

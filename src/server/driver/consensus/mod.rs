@@ -150,10 +150,6 @@ impl RaftHandle {
         self.outbox.now.since(self.started_at)
     }
 
-    pub(crate) const fn started_at(&self) -> Time {
-        self.started_at
-    }
-
     pub(crate) const fn metadata(&self) -> &NodeMetadata {
         &self.metadata
     }

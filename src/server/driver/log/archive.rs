@@ -44,7 +44,8 @@ pub struct ArchiveMonitor {
     can_record: bool,
     /// The last record that this node has proposed.
     proposed: LogId,
-    started_at: Time,
+    /// When this node last wasn't the leader. Until then, the archiver didn't have to reach it.
+    leading_since: Time,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -163,10 +164,10 @@ impl ArchiveMonitor {
         if let Some(freshest) = self.freshest {
             return self.remaining_validity(freshest, now).is_zero();
         }
-        // An archiver that was up to date gets time to find the restarted node.
+        // An archiver that was up to date gets time to find a new leader.
         let grace_period = self.age_limit().min(DEFAULT_MAX_AGE);
         let is_excused = self.record.is_some_and(|record| !record.is_archive_old)
-            && now.since(self.started_at) < grace_period;
+            && now.since(self.leading_since) < grace_period;
         self.is_archive_expected() && !is_excused
     }
 
@@ -230,7 +231,9 @@ impl Log {
         }
         archive.record = record;
         archive.can_record = state.feature_level() >= ARCHIVER_FEATURE_LEVEL;
-        archive.started_at = consensus.started_at();
+        if consensus.leader_term().is_none() {
+            archive.leading_since = consensus.now();
+        }
     }
 
     /// Proposes a new record if the one in the applied `state` is out of date.

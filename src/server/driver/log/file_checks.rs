@@ -40,11 +40,18 @@ pub(super) struct CheckQueue {
     thorough_check_at: Time,
     /// Also `None` while a step is running.
     scrub_at: Option<Time>,
-    is_checking: bool,
+    /// Whether a shutdown waits for the next check to begin, or for one that has begun to end.
+    last_check: Option<LastCheck>,
     /// When the scrub's current pass has begun.
     pass_started_at: Option<Time>,
     /// The last entry that may be discarded together with a damaged segment.
     discard_through: Option<Index>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum LastCheck {
+    Queued,
+    Running,
 }
 
 impl CheckQueue {
@@ -56,7 +63,8 @@ impl CheckQueue {
 
     pub(super) fn next_check(&mut self, now: Time) -> Option<FileWork> {
         self.check_at.filter(|at| *at <= now)?;
-        (self.check_at, self.is_checking) = (Some(now + CHECK_INTERVAL), true);
+        self.check_at = Some(now + CHECK_INTERVAL);
+        self.last_check = self.last_check.and(Some(LastCheck::Running));
         let is_thorough = self.thorough_check_at <= now;
         if is_thorough {
             self.thorough_check_at = now + THOROUGH_CHECK_INTERVAL;
@@ -109,31 +117,40 @@ pub(super) struct FileDamage {
     /// The members' reads that have failed, each with its ticket and its first entry. They wait for
     /// the next check, since the core repeats a read at once.
     failed_reads: Vec<(Member, u64, Index)>,
-    /// Until when a shutdown keeps the log open, for a last check and any repair.
+    /// Until when a shutdown keeps the log open, for its last check or for a repair.
     pub(super) stop_delayed_until: Option<Time>,
+    /// The latest that it may be.
+    stop_deadline: Time,
 }
 
 impl Log {
     /// Checks the files at the start of a shutdown, since the memory may have the only copy of some
     /// data. The log stays open until they are intact, or until `deadline`.
     pub(crate) fn check_before_stop(&mut self, now: Time, deadline: Time) {
-        self.files.checks.check_now(now);
-        self.files.checks.thorough_check_at = now;
-        self.damage.stop_delayed_until = Some(deadline);
+        let checks = &mut self.files.checks;
+        checks.check_now(now);
+        checks.thorough_check_at = now;
+        checks.last_check = checks.check_at.and(Some(LastCheck::Queued));
+        // Intact files must leave a slow disk enough time to close the log.
+        self.damage.stop_delayed_until = Some(now + deadline.since(now) / 4);
+        self.damage.stop_deadline = deadline;
     }
 
     pub(crate) fn release_stop_if_repaired(&mut self, now: Time, has_lost_snapshot: bool) {
-        let (checks, damage) = (&self.files.checks, &mut self.damage);
-        let is_checking = checks.is_checking || checks.check_at.is_some_and(|at| at <= now);
-        let is_damaged =
-            has_lost_snapshot || damage.log.is_some() || damage.rewrite_error.is_some();
-        damage.stop_delayed_until.take_if(|until| *until <= now || !(is_checking || is_damaged));
+        let damage = &mut self.damage;
+        let Some(until) = damage.stop_delayed_until else { return };
+        let until = if has_lost_snapshot || damage.log.is_some() || damage.rewrite_error.is_some() {
+            Some(damage.stop_deadline)
+        } else {
+            self.files.checks.last_check.map(|_| until)
+        };
+        damage.stop_delayed_until = until.filter(|until| now < *until);
     }
 
     /// Handles everything but the lost snapshots.
     pub(super) fn on_files_checked(&mut self, consensus: &mut RaftHandle, check: &FileCheck) {
         self.files.finish_task();
-        self.files.checks.is_checking = false;
+        self.files.checks.last_check.take_if(|check| *check == LastCheck::Running);
         self.files.set_needs_spares(check.needs_spares);
         let mut report_repair = |detail| {
             consensus.emit_event(NodeEvent::Plain(LogEvent::FileRepaired, detail));

@@ -76,6 +76,11 @@ impl ReceiveBudget {
         }
     }
 
+    /// Records that a reserved frame has been waiting for this node until `now`, and not for its client.
+    pub(crate) fn excuse_delay(&mut self, now: Time, id: ConnectionId) {
+        self.reservations.entry(id).and_modify(|reservation| reservation.progressed_at = now);
+    }
+
     /// Records how much of a reserved frame has arrived. Returns whether it is stalled while other
     /// frames wait.
     pub(crate) fn check_stall(&mut self, now: Time, id: ConnectionId, received: usize) -> bool {
@@ -147,5 +152,7 @@ mod tests {
         assert!(budget.check_stall(later, ConnectionId(0), 200));
         assert!(!budget.check_stall(later, ConnectionId(1), MIN_PROGRESS_BYTES));
         assert!(!budget.check_stall(later, ConnectionId(2), 0));
+        budget.excuse_delay(later, ConnectionId(0));
+        assert!(!budget.check_stall(later, ConnectionId(0), 200));
     }
 }
