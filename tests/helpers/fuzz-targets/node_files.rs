@@ -121,6 +121,8 @@ struct ParsedHardState {
     evidence: [u64; 6],
     /// The first index, the preceding term and the leader of each term.
     terms: BTreeMap<u64, [u64; 3]>,
+    /// Its term and its index.
+    lost_commit: [u64; 2],
 }
 
 /// The valid copies of a page.
@@ -201,6 +203,8 @@ impl Page {
             is_suspended: self.u64_at(128) == 1 && self.u64_at(136) != 0,
             evidence: std::array::from_fn(|field| self.u64_at(144 + 8 * field)),
             terms: self.terms()?,
+            // `terms` has checked their number.
+            lost_commit: [200, 208].map(|at| self.u64_at(at + 32 * self.u64_at(192) as usize)),
         })
     }
 

@@ -74,6 +74,7 @@ fn small_segments(node_count: u16) -> ClusterSpec {
 fn restarted_node_gives_archiver_a_minute_to_report() {
     let (mut cluster, _) = start_with_archiver(ClusterSpec::single_node(), Duration::ZERO);
     restart_all(&mut cluster);
+    cluster.wait_for_leader();
     cluster.run_ms(58_000);
     assert!(!is_archive_old(&mut cluster));
     cluster.run_ms(2000);
