@@ -203,7 +203,7 @@ fn supervisor_exits_with_nodes_code_and_stops_gate() {
     let host = GateHost::new(&ClusterSpec::SINGLE_NODE);
     let mut supervisor = host.start(raft_command(), "-n 1 --gate --set Gate.Timeout=1s");
     supervisor.wait_for_output("cluster_serves");
-    fs::remove_file(host.cluster.data_directory(1).join("identity")).unwrap();
+    fs::rename(host.cluster.data_directory(1), host.cluster.directory().join("moved")).unwrap();
     supervisor.expect_exit(6, &["gate_ended how=\"exit 0"]);
     assert!(TcpStream::connect(host.redis_addr).is_err());
 }
