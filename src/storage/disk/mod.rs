@@ -65,6 +65,9 @@ pub trait Disk: Clone + fmt::Debug + Send + Sync + 'static {
     /// A guard that gives this process exclusive use of a directory until it is dropped.
     type Lock: fmt::Debug + Send + Sync + 'static;
 
+    /// How much free space the file system may need for itself, to create or extend a file.
+    const METADATA_BYTES: u64 = 0;
+
     /// Creates a directory and its missing parents, durably. An existing directory isn't an error.
     fn create_directory(&self, path: &Path) -> io::Result<()>;
 

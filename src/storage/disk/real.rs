@@ -60,6 +60,9 @@ impl Disk for RealDisk {
     type File = RealFile;
     type Lock = RealLock;
 
+    /// XFS reserves the worst case for each change of its metadata.
+    const METADATA_BYTES: u64 = 4 << 20;
+
     fn create_directory(&self, path: &Path) -> io::Result<()> {
         if is_directory(path)? {
             return Ok(());

@@ -116,7 +116,8 @@ impl<D: Disk> SharedStorage<D> {
     /// Removes as many retired files as `directory` lacks for `bytes` and the `MinFreeSpace`
     /// reserve.
     pub(crate) fn make_room(&self, directory: &Path, bytes: u64) -> Result<(), StorageError> {
-        let needed_bytes = bytes.saturating_add(self.min_free_bytes);
+        let needed_bytes =
+            bytes.saturating_add(self.min_free_bytes).saturating_add(D::METADATA_BYTES);
         while self.free_bytes(directory)? < needed_bytes && self.remove_retired_above(0)? {}
         Ok(())
     }
