@@ -201,6 +201,7 @@ pub(crate) fn check_open_error(error: &StorageError, files: &FileMap) {
             assert!(found > supported, "{error}")
         }
         StorageError::WrongNode { found, expected, .. } => assert_ne!(found, expected),
+        StorageError::LostWrites { last, committed, .. } => assert!(committed > last, "{error}"),
         StorageError::ForeignFile { .. } => {}
         other => panic!("unexpected error without a disk fault: {other}"),
     }
