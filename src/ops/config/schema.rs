@@ -123,16 +123,16 @@ pub(super) const STORAGE_KEYS: &[KeySpec<IniSettings>] = &[
     },
     KeySpec {
         name: "Append",
-        default: KeyDefault::Text("auto"),
+        default: KeyDefault::Text("mapping"),
         kind: ValueKind::Choice {
             choices: &["auto", "mapping"],
             store: |ini, index| ini.maps_all_appends = index == 1,
             selected_index: |ini| usize::from(ini.maps_all_appends),
         },
-        doc: "How entries reach a log file. `auto` copies short appends into the file's memory \
-              mapping, and writes the others with `pwritev`. `mapping` copies all of them, which \
-              [costs more CPU time](../benchmarks.md#the-mapping). The files and their \
-              durability are the same.",
+        doc: "How entries reach a log file. `mapping` copies them into the file's memory mapping. \
+              `auto` writes large appends with `pwritev` instead, which \
+              [can be faster](../benchmarks.md#the-mapping) if CPU time or the page cache is \
+              short. The files and their durability are the same.",
     },
     KeySpec {
         name: "MinFreeSpace",
@@ -435,7 +435,7 @@ impl Default for IniSettings {
             requires_permissions: false,
             max_feature_level: None,
             max_archive_age: MaxArchiveAge::Unset,
-            maps_all_appends: false,
+            maps_all_appends: true,
             max_memory: None,
             max_script_time: Duration::ZERO,
             stretches_intervals: false,

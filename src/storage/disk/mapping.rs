@@ -3,15 +3,18 @@
 
 use std::fs::File;
 use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt;
 
-use memmap2::{Advice, MmapOptions, MmapRaw};
+use memmap2::{Advice, MmapOptions, MmapRaw, UncheckedAdvice};
+use nix::sys::resource::{UsageWho, getrusage};
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::io::{Errno, pwritev, retry_on_intr};
 use signal_hook::consts::SIGBUS;
 
 use super::preallocation::{ZERO_PAGE, write_zeros};
-use super::sync::{check_file_system, sync_data};
+use super::sync::check_file_system;
 use crate::MappedRegion;
 
 /// A shared, writable memory mapping of a file.
@@ -25,11 +28,24 @@ pub struct FileMapping {
     file: File,
     /// Whether the file has old bytes, which Linux reads before it lets part of a page change.
     has_old_bytes: bool,
+    /// The least that a store can dirty: a page, or a block of the file system if that is larger.
+    unit_bytes: usize,
+    /// The pages before this offset have been requested from the disk.
+    prefetched_end: usize,
+    /// The offset of a store that has dirtied a large folio, until that is evicted.
+    large_folio_at: Option<usize>,
 }
 
-/// Blocks of at least this many bytes are normally written with a system call. Like the mapping, it
-/// goes through the page cache, but fills that in larger units, which sync faster.
-const PWRITE_THRESHOLD: usize = 16_384;
+/// From this size on, a block's pages are faulted in together. With `Append = auto`, it is written
+/// with a system call instead.
+const LARGE_BLOCK_BYTES: usize = 16_384;
+
+/// Linux reads no more for one piece of advice than the device's readahead, which is at least this
+/// by default.
+const PREFETCH_STEP_BYTES: usize = 128 << 10;
+
+/// No folio crosses a multiple of this, if pages have 4 KiB.
+const MAX_FOLIO_BYTES: usize = 2 << 20;
 
 impl FileMapping {
     /// Maps the first `length` bytes of `file`.
@@ -45,7 +61,9 @@ impl FileMapping {
         // folios of up to 2 MiB. One store then dirties an entire folio, and each sync writes all
         // of it.
         map.advise(Advice::Random)?;
-        Ok(FileMapping { map, file, has_old_bytes: false })
+        let unit_bytes = rustix::param::page_size().max(file.metadata()?.blksize() as usize);
+        let (has_old_bytes, prefetched_end, large_folio_at) = (false, 0, None);
+        Ok(FileMapping { map, file, has_old_bytes, unit_bytes, prefetched_end, large_folio_at })
     }
 
     pub(super) fn with_old_bytes(self) -> FileMapping {
@@ -66,6 +84,74 @@ impl FileMapping {
         }
         Ok(())
     }
+
+    /// Has the kernel read the pages of this block and the next ones in the background, unless they
+    /// are cached. Otherwise each store to a new page would wait for the disk.
+    fn prefetch(&mut self, block: &Range<usize>) {
+        let end = (block.end + 2 * block.len() + PREFETCH_STEP_BYTES).min(self.map.len());
+        self.prefetched_end = self.prefetched_end.max(block.start);
+        while self.prefetched_end < end {
+            let length = PREFETCH_STEP_BYTES.min(self.map.len() - self.prefetched_end);
+            // Without it, the stores fault as usual.
+            let _ = self.map.advise_range(Advice::WillNeed, self.prefetched_end, length);
+            self.prefetched_end += length;
+        }
+    }
+
+    /// Copies the parts of `block` into the mapping.
+    fn store_parts<'a>(
+        &mut self,
+        block: Range<usize>,
+        parts: impl Iterator<Item = &'a [u8]>,
+    ) -> io::Result<()> {
+        let dirtied_before = dirtied_bytes();
+        // This saves a fault for each page, and needs Linux 5.14.
+        if block.len() >= LARGE_BLOCK_BYTES
+            && let Err(error) =
+                self.map.advise_range(Advice::PopulateWrite, block.start, block.len())
+            && Errno::from_io_error(&error) == Some(Errno::FAULT)
+        {
+            // A store would raise SIGBUS, whereas a system call names the cause.
+            return self.write_all(block.start, &mut Vec::from_iter(parts.map(IoSlice::new)));
+        }
+        let mut offset = block.start;
+        for part in parts {
+            self.store(offset, part)?;
+            offset += part.len();
+        }
+        let unit_count = block.end.div_ceil(self.unit_bytes) - block.start / self.unit_bytes;
+        if dirtied_bytes().saturating_sub(dirtied_before) > (2 * unit_count + 1) * self.unit_bytes {
+            self.large_folio_at = Some(block.start);
+        }
+        Ok(())
+    }
+
+    /// Evicts the rest of the file from the page cache, if a store has met a large folio. Any
+    /// program that reads the file can create those, and each sync would write a whole one.
+    fn evict_large_folios(&mut self) {
+        let Some(offset) = self.large_folio_at.take() else { return };
+        let start = offset - offset % MAX_FOLIO_BYTES;
+        self.unmap_pages(start..self.map.len());
+        // If this fails, the next store meets the folio again.
+        let _ = rustix::fs::fadvise(&self.file, start as u64, None, rustix::fs::Advice::DontNeed);
+        self.prefetched_end = 0;
+    }
+
+    /// Removes pages from the page tables. They stay in the page cache.
+    fn unmap_pages(&self, range: Range<usize>) {
+        assert!(range.end <= self.map.len(), "{range:?} of {}", self.map.len());
+        // SAFETY: the range lies within the mapping, as asserted above. The mapping is shared, so
+        // this advice discards no data (madvise(2)), and no reference to the mapped bytes exists.
+        // It fails only for locked memory, whose pages may as well stay.
+        let _ = unsafe {
+            self.map.unchecked_advise_range(UncheckedAdvice::DontNeed, range.start, range.len())
+        };
+    }
+}
+
+/// How much of the page cache this thread has dirtied, in whole folios.
+fn dirtied_bytes() -> usize {
+    getrusage(UsageWho::RUSAGE_THREAD).map_or(0, |usage| usage.block_writes() as usize * 512)
 }
 
 impl MappedRegion for FileMapping {
@@ -89,17 +175,17 @@ impl MappedRegion for FileMapping {
 
     fn store_all<'a>(
         &mut self,
-        mut offset: usize,
+        offset: usize,
         parts: impl Iterator<Item = &'a [u8]> + Clone,
         must_map: bool,
     ) -> io::Result<()> {
         let length: usize = parts.clone().map(<[u8]>::len).sum();
         let end = offset + length;
         assert!(end <= self.map.len(), "{offset}..{end} of {}", self.map.len());
-        let is_large = length >= PWRITE_THRESHOLD;
+        self.evict_large_folios();
         // A system call can replace a whole page of old bytes without reading it.
         let enters_old_page = self.has_old_bytes && end > offset.next_multiple_of(ZERO_PAGE.len());
-        if !must_map && (is_large || enters_old_page) {
+        if !must_map && (length >= LARGE_BLOCK_BYTES || enters_old_page) {
             let mut slices: Vec<IoSlice<'_>> = parts.map(IoSlice::new).collect();
             let page_end = end.next_multiple_of(ZERO_PAGE.len()).min(self.map.len());
             if enters_old_page && page_end > end {
@@ -107,29 +193,21 @@ impl MappedRegion for FileMapping {
             }
             return self.write_all(offset, &mut slices);
         }
-        if is_large {
-            // These save a read and a fault for each page. If they fail, as the second does before
-            // Linux 5.14, the stores fault as usual.
-            if self.has_old_bytes {
-                let _ = self.map.advise_range(Advice::WillNeed, offset, length);
-            }
-            let _ = self.map.advise_range(Advice::PopulateWrite, offset, length);
+        if must_map {
+            self.prefetch(&(offset..end));
         }
-        for part in parts {
-            self.store(offset, part)?;
-            offset += part.len();
-        }
-        Ok(())
+        self.store_parts(offset..end, parts)
     }
 
     fn zero_fill(&self, offset: usize, length: usize) -> io::Result<()> {
         let end = offset + length;
         assert!(end <= self.map.len(), "{offset}..{end} of {}", self.map.len());
-        write_zeros(&self.file, offset as u64..end as u64)?;
-        sync_data(&self.file)
+        write_zeros(&self.file, offset as u64..end as u64)
     }
 
     fn sync(&self, offset: usize, length: usize) -> io::Result<()> {
+        // The sync would write-protect each mapped page, and interrupt the other cores every time.
+        self.unmap_pages(offset..offset + length);
         self.map.flush_range(offset, length)?;
         check_file_system(&self.file)
     }

@@ -194,9 +194,9 @@ pub trait MappedRegion: fmt::Debug + Send + 'static {
         Ok(())
     }
 
-    /// Durably writes `length` zero bytes at `offset`, where nothing has been stored yet. A file
-    /// system that tracks unwritten extents then updates its metadata now, instead of on each later
-    /// sync. For other file systems this can be a no-op.
+    /// Writes `length` zero bytes at `offset`, where nothing has been stored yet. A file system
+    /// that tracks unwritten extents then updates its metadata when they are synced, instead of on
+    /// each later sync. For other file systems this can be a no-op.
     fn zero_fill(&self, _offset: usize, _length: usize) -> io::Result<()> {
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! The log segment that is currently being appended to. It is created from a spare and filled with
 //! *blocks*, each of which holds the entries of one write.
 
+use std::ops::RangeInclusive;
 use std::{iter, mem};
 
 use raft_model::{Batch, LogId, TermRun};
@@ -13,7 +14,15 @@ use crate::disk::durable::rename_durably;
 use crate::startup::log_recovery::ScannedSegment;
 use crate::threads::shared::SharedStorage;
 use crate::threads::spares::SpareSegment;
-use crate::{AccessMode, Disk, DiskFile, MappedRegion, StorageError};
+use crate::{AccessMode, Disk, DiskFile, IoCause, MappedRegion, StorageError, SyncMode};
+
+/// A sync into space that was never written must also commit the file system's journal, which takes
+/// a second flush. So a block that enters such space is followed by zeros for this many more.
+const BLOCKS_PER_FILL: u64 = 32;
+const FILL_BYTES: RangeInclusive<u64> = 128 << 10..=1 << 20;
+
+/// On a slow disk, the zeros for a larger block would take longer than the flush that they save.
+const MAX_BLOCK_BYTES_TO_FILL: u64 = 64 << 10;
 
 #[derive(Debug)]
 pub(crate) struct OpenSegment<D: Disk> {
@@ -25,7 +34,8 @@ pub(crate) struct OpenSegment<D: Disk> {
     capacity: u64,
     /// The end of the last block.
     end: u64,
-    block_count: u64,
+    /// The file has been written up to this offset, if only with zeros or by an earlier segment.
+    written_end: u64,
     /// Everything before this offset is durable.
     synced_end: u64,
     /// Whether the last block has entries, so that a mark is needed to record that the block is
@@ -84,7 +94,7 @@ impl<D: Disk> OpenSegment<D> {
             region: spare.region,
             capacity: spare.capacity,
             end: FIRST_BLOCK_OFFSET,
-            block_count: 0,
+            written_end: if spare.is_reused { spare.capacity } else { FIRST_BLOCK_OFFSET },
             synced_end: FIRST_BLOCK_OFFSET,
             needs_mark: false,
             buffers: (Vec::new(), Vec::new()),
@@ -132,7 +142,7 @@ impl<D: Disk> OpenSegment<D> {
             region,
             capacity: last_segment.end,
             end: last_segment.end,
-            block_count: last_segment.block_count,
+            written_end: last_segment.end,
             synced_end: last_segment.end,
             needs_mark: false,
             buffers: (Vec::new(), Vec::new()),
@@ -151,10 +161,6 @@ impl<D: Disk> OpenSegment<D> {
 
     pub(crate) fn remaining_bytes(&self) -> u64 {
         self.capacity.saturating_sub(self.end)
-    }
-
-    pub(crate) fn mean_block_bytes(&self) -> u64 {
-        self.end.saturating_sub(FIRST_BLOCK_OFFSET) / self.block_count.max(1)
     }
 
     pub(crate) fn needs_mark(&self) -> bool {
@@ -191,7 +197,6 @@ impl<D: Disk> OpenSegment<D> {
             .store_all(header.offset as usize, parts, shared.maps_all_appends)
             .map_err(|source| self.disk_error(shared, "write", source))?;
         self.end = header.end();
-        self.block_count += 1;
         self.needs_mark = entry_count > 0;
         let buffers = mem::take(&mut self.buffers);
         Ok(locate_block(self.header.ordinal, header, batches, buffers))
@@ -207,12 +212,35 @@ impl<D: Disk> OpenSegment<D> {
         if self.synced_end == self.end {
             return Ok(());
         }
-        let (start, end) = (self.synced_end as usize, self.end as usize);
+        let end = self.fill_ahead(shared)?;
+        let (start, end) = (self.synced_end as usize, end as usize);
         self.region
             .sync(start, end - start)
             .map_err(|source| self.disk_error(shared, "sync", source))?;
         self.synced_end = self.end;
         Ok(())
+    }
+
+    /// Writes zeros after the unsynced blocks, if they have entered unwritten space. Returns the end
+    /// of what must be synced.
+    fn fill_ahead(&mut self, shared: &SharedStorage<D>) -> Result<u64, StorageError> {
+        let bytes = self.end - self.synced_end;
+        if self.end <= self.written_end
+            || bytes > MAX_BLOCK_BYTES_TO_FILL
+            || shared.sync != SyncMode::Always
+        {
+            return Ok(self.end);
+        }
+        let length = (BLOCKS_PER_FILL * bytes).clamp(*FILL_BYTES.start(), *FILL_BYTES.end());
+        let start = self.end.next_multiple_of(FIRST_BLOCK_OFFSET).min(self.capacity);
+        self.written_end = (start + length).next_multiple_of(FIRST_BLOCK_OFFSET).min(self.capacity);
+        match self.region.zero_fill(start as usize, (self.written_end - start) as usize) {
+            // A copy-on-write file system can be full despite the preallocation.
+            Err(error) if IoCause::of(&error) != IoCause::NoSpace => {
+                Err(self.disk_error(shared, "fill", error))
+            }
+            _ => Ok(self.written_end),
+        }
     }
 
     fn disk_error(

@@ -106,7 +106,7 @@ impl ScriptRunner {
             ScriptStep::Stop => LogWork::Stop,
             ScriptStep::CreateSpare => {
                 let Workers::Running(workers) = &mut self.workers else { panic!("no workers") };
-                return workers.1.perform(PREPARE_SPARES).map(|_| ());
+                return workers.1.perform(FileWork::PrepareSpares).map(|_| ());
             }
         };
         let Workers::Running(workers) = &mut self.workers else { panic!("no workers") };

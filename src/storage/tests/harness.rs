@@ -217,12 +217,10 @@ pub(super) fn compact_for_reuse(through: u64, reuse_bytes: u64) -> FileWork {
     FileWork::Compact { through, retain_after, max_bytes: 0, reuse_bytes }
 }
 
-pub(super) const PREPARE_SPARES: FileWork = FileWork::PrepareSpares { budget: 1 << 20 };
-
 /// Prepares the spare segments, and returns the number of steps that it took.
 pub(super) fn prepare_spares<D: Disk>(file_worker: &mut FileWorker<D>) -> usize {
     let mut steps = 1;
-    while let FileReport::SparesPending = file_worker.perform(PREPARE_SPARES).unwrap() {
+    while let FileReport::SparesPending = file_worker.perform(FileWork::PrepareSpares).unwrap() {
         steps += 1;
     }
     steps

@@ -80,7 +80,7 @@ fn concurrent_writes_are_not_reported_as_corruption() {
                 let last = batch.last();
                 append(&mut writer, prev, batch);
                 if round % 50 == 7 {
-                    file_worker.perform(PREPARE_SPARES).unwrap();
+                    file_worker.perform(FileWork::PrepareSpares).unwrap();
                     writer.perform(LogWork::Mark).unwrap();
                 }
                 prev = last;

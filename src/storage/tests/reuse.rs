@@ -178,7 +178,7 @@ fn crash_between_writes_reports_no_torn_write() {
 fn acknowledged_writes_survive_a_fault_at_any_step_of_reuse() {
     let reuse = |node: &mut Node<FaultyDisk>| {
         node.compact(u64::MAX)?;
-        node.storage.file_worker.perform(PREPARE_SPARES)?;
+        node.storage.file_worker.perform(FileWork::PrepareSpares)?;
         node.write_blocks(2 * BLOCKS_PER_SEGMENT + 1)
     };
     for fault in [DiskFault::PowerLoss, DiskFault::IoError] {

@@ -42,7 +42,7 @@ fn log_growth_respects_min_free_space() {
     append(&mut node.writer, log_id(0, 1), commands(1, 2, 1, 9000));
     let hard_state = hard_state_in_term(1);
     disk.set_free_space(60_000);
-    let report = node.file_worker.perform(PREPARE_SPARES).unwrap();
+    let report = node.file_worker.perform(FileWork::PrepareSpares).unwrap();
     assert!(matches!(report, FileReport::NoSpaceForSpare(_)), "{report:?}");
     let error =
         node.writer.perform(single_entry_work(hard_state, log_id(1, 2), 3, 9000)).unwrap_err();
@@ -50,7 +50,7 @@ fn log_growth_respects_min_free_space() {
     disk.set_free_space(70_000);
     node.writer.perform(single_entry_work(hard_state, log_id(1, 2), 3, 9000)).unwrap();
     disk.set_free_space(70_000);
-    let report = node.file_worker.perform(PREPARE_SPARES).unwrap();
+    let report = node.file_worker.perform(FileWork::PrepareSpares).unwrap();
     assert!(matches!(report, FileReport::SparesPending), "{report:?}");
 }
 

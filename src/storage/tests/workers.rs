@@ -168,25 +168,6 @@ fn rotation_consumes_spare_and_requests_another() {
     assert!(!report.needs_spares);
 }
 
-#[test]
-fn spare_is_zero_filled_in_steps_unless_blocks_are_large() {
-    const MIB: usize = 1 << 20;
-    let disk = MemoryDisk::default();
-    let mut node =
-        bootstrap_node(&disk, OpenOptions { segment_bytes: 4 * MIB as u64, ..options() });
-    assert_eq!(prepare_spares(&mut node.file_worker), 2 + 8, "two files, and 8 MiB of zeros");
-    assert_eq!(prepare_spares(&mut node.file_worker), 1, "the pool is full");
-    let mut last = log_id(0, 1);
-    for _ in 0..5 {
-        let batch = commands(1, last.index.0 + 1, 1, MIB);
-        append(&mut node.writer, last, batch.clone());
-        last = batch.last();
-    }
-    assert_eq!(prepare_spares(&mut node.file_worker), 1, "the first segment had large blocks");
-    assert!(node.writer.perform(LogWork::Mark).unwrap().needs_spares, "the log is idle");
-    assert_eq!(prepare_spares(&mut node.file_worker), 4);
-}
-
 /// The lengths of the log's files in ascending order, including spares.
 fn log_file_sizes<D: Disk>(disk: &D) -> Vec<u64> {
     let log = data_dir().join("log");

@@ -63,7 +63,7 @@ impl<D: Disk> FileWorker<D> {
     /// the start of the log, or removes entries that the second newest snapshot doesn't cover.
     pub fn perform(&mut self, work: FileWork) -> Result<FileReport, StorageError> {
         match work {
-            FileWork::PrepareSpares { budget } => match self.shared.prepare_spares(budget) {
+            FileWork::PrepareSpares => match self.shared.prepare_spare() {
                 Ok(()) if self.shared.needs_spares() => Ok(FileReport::SparesPending),
                 Ok(()) => Ok(FileReport::SparesReady),
                 Err(error) if error.class() == ErrorClass::NoSpace => {

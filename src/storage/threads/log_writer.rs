@@ -69,10 +69,7 @@ impl<D: Disk> LogWriter<D> {
             LogWork::Write { seq, hard_state, prev, batches } => {
                 self.write(seq, hard_state, prev, &batches)
             }
-            LogWork::Mark => {
-                self.shared.spares.record_idle_log();
-                self.write_mark().map(|()| LogOutcome::Marked)
-            }
+            LogWork::Mark => self.write_mark().map(|()| LogOutcome::Marked),
             LogWork::Reset { seq, hard_state, base } => self.reset(seq, hard_state, base),
             LogWork::Rebootstrap { bootstrap } => self.rebootstrap(&bootstrap),
             LogWork::Stop => self.stop(),
@@ -202,7 +199,6 @@ impl<D: Disk> LogWriter<D> {
         };
         // The next segment's header implies that everything before it is durable.
         self.segment.sync(&self.shared)?;
-        self.shared.spares.record_mean_block_bytes(self.segment.mean_block_bytes());
         let prev = self.shared.log_map().last();
         self.start_segment(spare, prev, false, None)?;
         Ok(rotation)

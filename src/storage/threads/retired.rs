@@ -102,8 +102,7 @@ impl<D: Disk> SharedStorage<D> {
         let region = file.map_for_reuse(capacity as usize, self.maps_all_appends)?;
         let path = self.new_temp_path(SPARE_NAME);
         self.disk.rename(old_path, &path)?;
-        let written_end = capacity;
-        Ok(Some(SpareSegment { path, inode, region, capacity, is_reused: true, written_end }))
+        Ok(Some(SpareSegment { path, inode, region, capacity, is_reused: true }))
     }
 
     /// Forgets the retired files that were deleted, so that their space doesn't count twice.

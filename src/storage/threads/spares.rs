@@ -2,33 +2,27 @@
 //!
 //! On a journaling file system, a sync into space that was never written must also commit the
 //! journal, and so takes two flushes. A spare is therefore a [retired](super::retired) segment if
-//! there is one. Otherwise it is a new file, which is filled with zeros as far as time allows.
+//! there is one. Otherwise it is a new file, which the log fills with zeros as it goes.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
 use super::shared::SharedStorage;
 use crate::directory::layout::SPARE_NAME;
 use crate::directory::space::segment_bytes_for_log;
 use crate::log::segment::FIRST_BLOCK_OFFSET;
-use crate::{AccessMode, Disk, DiskFile, Inode, IoCause, MappedRegion, StorageError, SyncMode};
+use crate::{AccessMode, Disk, DiskFile, Inode, StorageError};
 
 const SPARE_COUNT: usize = 2;
 
 /// How often a segment is made anew, while another program keeps deleting its file.
 const MAX_ATTEMPTS: usize = 16;
 
-/// New spares aren't filled while the log writes blocks of at least this mean size. Filling couldn't
-/// keep up with such a load, and would take bandwidth from it.
-const LARGE_BLOCK_BYTES: u64 = 32 << 10;
-
 #[derive(Debug)]
 pub(super) struct SparePool<D: Disk> {
     /// In the order in which the log will use them.
     ready: Mutex<VecDeque<SpareSegment<D>>>,
-    has_large_blocks: AtomicBool,
 }
 
 /// An allocated, memory-mapped segment file that isn't part of the log yet.
@@ -40,80 +34,30 @@ pub(crate) struct SpareSegment<D: Disk> {
     pub(crate) region: <D::File as DiskFile>::Region,
     pub(crate) capacity: u64,
     pub(crate) is_reused: bool,
-    /// Nothing before this offset needs to be filled.
-    pub(super) written_end: u64,
 }
 
 impl<D: Disk> SparePool<D> {
     pub(super) fn new() -> SparePool<D> {
-        SparePool { ready: Mutex::default(), has_large_blocks: AtomicBool::new(false) }
+        SparePool { ready: Mutex::default() }
     }
 
     fn ready(&self) -> MutexGuard<'_, VecDeque<SpareSegment<D>>> {
         self.ready.lock().expect("the spare pool lock isn't poisoned")
     }
-
-    /// Records the mean block size of a segment that has filled up.
-    pub(super) fn record_mean_block_bytes(&self, mean_bytes: u64) {
-        self.has_large_blocks.store(mean_bytes >= LARGE_BLOCK_BYTES, Ordering::Relaxed);
-    }
-
-    pub(super) fn record_idle_log(&self) {
-        self.has_large_blocks.store(false, Ordering::Relaxed);
-    }
-}
-
-impl<D: Disk> SpareSegment<D> {
-    const fn has_unwritten_space(&self) -> bool {
-        self.written_end < self.capacity
-    }
-
-    /// Durably fills up to `max_bytes` of the unwritten space with zeros.
-    fn fill(&mut self, max_bytes: u64) -> Result<(), StorageError> {
-        let length =
-            max_bytes.next_multiple_of(FIRST_BLOCK_OFFSET).min(self.capacity - self.written_end);
-        match self.region.zero_fill(self.written_end as usize, length as usize) {
-            Ok(()) => self.written_end += length,
-            // A copy-on-write file system can be full despite the preallocation.
-            Err(error) if IoCause::of(&error) == IoCause::NoSpace => {
-                self.written_end = self.capacity
-            }
-            Err(error) => return Err(StorageError::disk("fill", &self.path)(error)),
-        }
-        Ok(())
-    }
 }
 
 impl<D: Disk> SharedStorage<D> {
-    /// Whether [`SharedStorage::prepare_spares`] has anything to do.
+    /// Whether [`SharedStorage::prepare_spare`] has anything to do.
     pub(crate) fn needs_spares(&self) -> bool {
-        let ready = self.spares.ready();
-        ready.len() < SPARE_COUNT
-            || (self.should_fill() && ready.iter().any(SpareSegment::has_unwritten_space))
+        self.spares.ready().len() < SPARE_COUNT
     }
 
-    fn should_fill(&self) -> bool {
-        self.sync == SyncMode::Always && !self.spares.has_large_blocks.load(Ordering::Relaxed)
-    }
-
-    /// Adds a spare to the pool, or else fills about `budget` bytes of one.
-    pub(super) fn prepare_spares(&self, budget: u64) -> Result<(), StorageError> {
-        let mut ready = self.spares.ready();
-        if ready.len() < SPARE_COUNT {
-            drop(ready);
+    /// Adds a spare to the pool, unless that is full.
+    pub(super) fn prepare_spare(&self) -> Result<(), StorageError> {
+        if self.needs_spares() {
             let spare = retry_if_deleted(|| self.reuse_or_create_spare(0))?;
             self.spares.ready().push_back(spare);
-            return Ok(());
         }
-        // The log never waits for this step: it can take the other spare meanwhile.
-        let position = ready.iter().position(SpareSegment::has_unwritten_space);
-        let Some(position) = position.filter(|_| self.should_fill()) else { return Ok(()) };
-        let mut spare = ready.remove(position).expect("the position was just found");
-        drop(ready);
-        spare.fill(budget)?;
-        let mut ready = self.spares.ready();
-        let position = position.min(ready.len());
-        ready.insert(position, spare);
         Ok(())
     }
 
@@ -168,14 +112,10 @@ impl<D: Disk> SharedStorage<D> {
     }
 
     /// Returns the spare for the first segment of a process, which starts with a block of `bytes`.
-    /// It is small, so that filling it hardly delays the start.
+    /// It is small, so that a node can start on a nearly full disk.
     pub(crate) fn create_first_spare(&self, bytes: u64) -> Result<SpareSegment<D>, StorageError> {
         let capacity = segment_bytes_for_log(0).min(self.max_segment_bytes());
-        let mut spare = self.create_spare(capacity.max(min_segment_bytes(bytes)))?;
-        if self.should_fill() {
-            spare.fill(capacity)?;
-        }
-        Ok(spare)
+        self.create_spare(capacity.max(min_segment_bytes(bytes)))
     }
 
     /// Creates, preallocates and maps a segment file of `capacity` bytes.
@@ -191,7 +131,7 @@ impl<D: Disk> SharedStorage<D> {
         }
         file.sync().map_err(StorageError::disk("sync", &path))?;
         let region = file.map(capacity as usize).map_err(StorageError::disk("map", &path))?;
-        Ok(SpareSegment { path, inode, region, capacity, is_reused: false, written_end: 0 })
+        Ok(SpareSegment { path, inode, region, capacity, is_reused: false })
     }
 
     /// The length of the next segment if it starts with a block of `bytes`.

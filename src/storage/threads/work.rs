@@ -159,11 +159,8 @@ pub enum LineageReport {
 /// snapshot at a time.
 #[derive(Debug)]
 pub enum FileWork {
-    /// Take the next step in preparing spare segments for the log thread.
-    PrepareSpares {
-        /// The approximate number of zeros to write.
-        budget: u64,
-    },
+    /// Prepare one of the spare segments for the log thread.
+    PrepareSpares,
     /// Read entries that were reported as written.
     ReadEntries {
         /// Chosen by the caller and echoed in the report.

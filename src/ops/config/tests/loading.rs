@@ -303,7 +303,7 @@ fn reload_takes_the_reloadable_keys_and_reports_changes_of_the_others() {
         ("Listen = 0.0.0.0", true, restart),
         ("Http = 127.0.0.1:7101", false, restart),
         ("[Cluster]\nName = other", false, restart),
-        ("[Storage]\nAppend = mapping", false, restart),
+        ("[Storage]\nAppend = auto", false, restart),
         ("[Snapshot]\nMinLogSize = 64MiB", false, restart),
         ("[Cluster]\nFormCluster = off", false, ""),
     ] {

@@ -24,9 +24,8 @@ use super::step_size::{MAX_STEP_BYTES, StepSize};
 const THROTTLE_FACTOR: u32 = 3;
 
 /// How many syncs of the log a step should take. A snapshot's step first waits for half of one on
-/// average, and a step of filling a spare takes two flushes of its own.
+/// average.
 const SYNCS_PER_SNAPSHOT_STEP: f64 = 1.5;
-const SYNCS_PER_SPARE_STEP: f64 = 3.0;
 
 /// Even a disk that deletes slowly must free space faster than the log takes it.
 const MAX_COMPACTION_PAUSE: Duration = Duration::from_millis(250);
@@ -87,7 +86,6 @@ pub(crate) struct FileQueue {
     needs_spares: bool,
     /// When the next step of preparing spare segments may start.
     next_spare_at: Time,
-    spare_step: StepSize,
     /// How many bytes of compacted segments are kept for reuse.
     reuse_bytes: u64,
     /// The queued operations on the snapshot that is being received, in order.
@@ -311,8 +309,7 @@ impl FileQueue {
 
     fn pop_highest_priority(&mut self, now: Time) -> Option<(FileTask, FileWork)> {
         if self.needs_spares && self.next_spare_at <= now {
-            let budget = self.spare_step.bytes();
-            return Some((FileTask::PrepareSpares, FileWork::PrepareSpares { budget }));
+            return Some((FileTask::PrepareSpares, FileWork::PrepareSpares));
         }
         // A snapshot may need the space that is about to be freed.
         let is_starting = matches!(self.write_step, Some(FileWork::StartSnapshot { .. }));
@@ -431,12 +428,10 @@ impl FileQueue {
             && self.compaction.is_none()
     }
 
-    /// Finishes one step of preparing spare segments. While the log is active, `log_sync` is its
-    /// sync time, and it gets most of the disk's time.
-    pub(super) fn continue_spares(&mut self, now: Time, log_sync: Option<Duration>) {
+    /// Finishes a spare segment that isn't the last. The log gets most of the disk's time.
+    pub(super) fn continue_spares(&mut self, now: Time) {
         self.take_task();
         let elapsed = now.since(self.task_started_at);
-        self.spare_step.adapt(elapsed, log_sync.map(|sync| sync.mul_f64(SYNCS_PER_SPARE_STEP)));
         self.next_spare_at = now + elapsed * THROTTLE_FACTOR;
     }
 
@@ -445,7 +440,6 @@ impl FileQueue {
     pub(super) fn finish_spares(&mut self, now: Time, had_space: bool) {
         self.take_task();
         self.needs_spares = false;
-        self.spare_step = StepSize::default();
         if !had_space {
             self.next_spare_at = now + SPARE_RETRY_DELAY;
         }

@@ -95,9 +95,7 @@ impl Log {
         self.monitor.on_file_work_finished(consensus.outbox(), elapsed);
         match report {
             FileReport::SparesReady => self.files.finish_spares(consensus.now(), true),
-            FileReport::SparesPending => {
-                self.files.continue_spares(consensus.now(), self.writes.undisturbed_sync())
-            }
+            FileReport::SparesPending => self.files.continue_spares(consensus.now()),
             FileReport::NoSpaceForSpare(error) => {
                 self.files.finish_spares(consensus.now(), false);
                 consensus.emit_event(NodeEvent::NoSpaceForSpare(error.to_string()));

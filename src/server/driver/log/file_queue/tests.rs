@@ -27,7 +27,7 @@ fn priority_is_spares_then_state_machine_then_peers() {
     files.reads.push(entries_read(ReadRequester::Peer { peer: peer(2), ticket: 7 }, 20));
     files.reads.push(entries_read(ReadRequester::StateMachine, 10));
     files.set_needs_spares(true);
-    assert!(matches!(files.next_work(Time::ZERO), Some(FileWork::PrepareSpares { .. })));
+    assert!(matches!(files.next_work(Time::ZERO), Some(FileWork::PrepareSpares)));
     assert!(files.next_work(Time::ZERO).is_none());
     files.finish_spares(Time::ZERO, true);
     for expected in [10, 20] {
@@ -49,9 +49,9 @@ fn priority_is_spares_then_state_machine_then_peers() {
 fn other_work_runs_between_spare_creation_steps() {
     let mut files = FileQueue::default();
     files.set_needs_spares(true);
-    assert!(matches!(files.next_work(Time::ZERO), Some(FileWork::PrepareSpares { .. })));
+    assert!(matches!(files.next_work(Time::ZERO), Some(FileWork::PrepareSpares)));
     let later = Time::ZERO + Duration::from_millis(5);
-    files.continue_spares(later, None);
+    files.continue_spares(later);
     files.reads.push(entries_read(ReadRequester::StateMachine, 10));
     let Some(FileWork::ReadEntries { request_id, .. }) = files.next_work(later) else {
         panic!("expected the read");
@@ -60,7 +60,7 @@ fn other_work_runs_between_spare_creation_steps() {
     assert!(files.next_work(later).is_none());
     let deadline = files.deadline().unwrap();
     assert_eq!(deadline, later + Duration::from_millis(15));
-    assert!(matches!(files.next_work(deadline), Some(FileWork::PrepareSpares { .. })));
+    assert!(matches!(files.next_work(deadline), Some(FileWork::PrepareSpares)));
     files.finish_spares(deadline, true);
     assert_eq!(files.deadline(), None);
 }
@@ -164,12 +164,12 @@ fn next_snapshot_ends_the_pause_of_a_compaction() {
 fn spare_creation_backs_off_when_disk_is_full() {
     let mut files = FileQueue::default();
     files.set_needs_spares(true);
-    assert!(matches!(files.next_work(Time::ZERO), Some(FileWork::PrepareSpares { .. })));
+    assert!(matches!(files.next_work(Time::ZERO), Some(FileWork::PrepareSpares)));
     files.finish_spares(Time::ZERO, false);
     files.set_needs_spares(true);
     assert!(files.next_work(Time::ZERO).is_none());
     let later = Time::ZERO + SPARE_RETRY_DELAY;
-    assert!(matches!(files.next_work(later), Some(FileWork::PrepareSpares { .. })));
+    assert!(matches!(files.next_work(later), Some(FileWork::PrepareSpares)));
 }
 
 #[test]

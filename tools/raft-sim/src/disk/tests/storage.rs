@@ -80,7 +80,7 @@ fn acknowledged_entries_survive_any_crash() {
                 if file_thread_free_at <= now && rng.flip_coin() {
                     let log_completed_at = disk.completion_time();
                     disk.start_work(now);
-                    storage.file_worker.perform(FileWork::PrepareSpares { budget: 4096 }).unwrap();
+                    storage.file_worker.perform(FileWork::PrepareSpares).unwrap();
                     file_thread_free_at = disk.completion_time();
                     now = log_completed_at;
                 } else {
