@@ -49,6 +49,7 @@ impl Raft {
 
     /// On the leader, splits `self` into disjoint borrows: the leader state and a [`Replicator`].
     fn split_replicator(&mut self) -> Option<(&mut LeaderState, Replicator<'_>)> {
+        let released_index = self.released_index();
         let Role::Leader(leader_state) = &mut self.role else { return None };
         self.durability.assert_term_durable();
         let replicator = Replicator {
@@ -57,6 +58,7 @@ impl Raft {
             snapshots: &self.snapshots,
             term: self.durability.current_term(),
             commit_index: self.commit_index,
+            released_index,
             now: self.now,
             last_ticket: &mut self.last_ticket,
             outputs: &mut self.outputs,
@@ -73,6 +75,7 @@ pub(super) struct Replicator<'a> {
     pub(super) snapshots: &'a SnapshotRetention,
     pub(super) term: Term,
     commit_index: Index,
+    released_index: Index,
     pub(super) now: Time,
     /// The id of the most recent disk read.
     pub(super) last_ticket: &'a mut u64,
@@ -154,7 +157,7 @@ impl Replicator<'_> {
     /// Returns whether a message was sent.
     fn maybe_send_append_entries(&mut self, progress: &mut Progress) -> bool {
         let first = progress.next_index;
-        if first > self.log.last_index() {
+        if first > self.released_index {
             return false;
         }
         if first < self.log.first_in_memory() {

@@ -1,8 +1,8 @@
 //! Appends a run of entries to the leader's log, with one check of its role for all of them.
 
-use raft_model::{EntryHeader, EntryKind, LogId, LogTime, Term, Time};
+use raft_model::{EntryHeader, EntryKind, Index, IndexRange, LogId, LogTime, Term, Time};
 
-use super::core::Raft;
+use super::core::{Raft, Role};
 use super::interface::{Input, RaftError};
 
 /// The right to append a run of entries. It ends with the core's next input or poll.
@@ -65,5 +65,24 @@ impl Raft {
         permit.pending_bytes += bytes;
         let id = LogId::new(permit.term, self.log.push(permit.term, bytes));
         Ok(EntryHeader { kind, id, time: permit.time })
+    }
+
+    /// Lets a leader's entries after `index` wait for more, to share their write and their messages.
+    /// They cause neither, but may go with those of earlier entries. The hold ends with the next
+    /// entry or call, and with the leadership.
+    pub fn hold_entries_after(&mut self, index: Index) {
+        let last = self.log.last_index();
+        let Role::Leader(leader_state) = &mut self.role else { return };
+        let held = (index < last).then(|| IndexRange { first: index.next(), last });
+        self.needs_flush |= leader_state.held != held;
+        leader_state.held = held;
+    }
+
+    /// The last entry that isn't held.
+    pub(super) fn released_index(&self) -> Index {
+        let last = self.log.last_index();
+        let Role::Leader(leader_state) = &self.role else { return last };
+        let held = leader_state.held.filter(|held| held.last == last);
+        held.map_or(last, |held| held.first.previous())
     }
 }

@@ -312,7 +312,7 @@ impl Raft {
     fn flush(&mut self) {
         self.advance_membership_change();
         self.update_stored_lease_grant();
-        while let Some(write) = self.durability.next_write(&self.log) {
+        while let Some(write) = self.durability.next_write(&self.log, self.released_index()) {
             self.outputs.push_back(Output::Write(write));
         }
         self.send_deferred_messages();

@@ -180,14 +180,14 @@ impl DurabilityTracker {
         self.pending_reset.is_some() || self.inflight_writes.iter().any(|write| write.is_reset)
     }
 
-    /// The next write to issue, if there is anything to write.
-    pub(super) fn next_write(&mut self, log: &LogView) -> Option<WriteRequest> {
+    /// The next write to issue, if there is anything to write besides the entries after `released`.
+    pub(super) fn next_write(&mut self, log: &LogView, released: Index) -> Option<WriteRequest> {
         let last = log.last_index();
         let hard_state = (self.current != self.issued).then_some(self.current);
         if let Some(base) = self.pending_reset {
             return Some(self.next_reset_write(hard_state, base));
         }
-        if hard_state.is_none() && self.issued_index == last {
+        if hard_state.is_none() && self.issued_index >= released {
             return None;
         }
         let last_kept =
@@ -352,7 +352,7 @@ mod tests {
     fn write_completion_is_cumulative_and_idempotent() {
         let (mut log, mut tracker) = (build_log(&[1]), new_tracker(1));
         for _ in 0..3 {
-            tracker.next_write(&log).unwrap();
+            tracker.next_write(&log, log.last_index()).unwrap();
             log.push(Term(1), 10);
         }
         tracker.on_persisted(WriteSeq(2));
@@ -365,13 +365,13 @@ mod tests {
     #[test]
     fn earlier_write_does_not_advance_durable_index_past_truncation() {
         let (mut log, mut tracker) = (build_log(&[1, 1, 1]), new_tracker(1));
-        assert_eq!(tracker.next_write(&log).unwrap().seq, WriteSeq(1));
+        assert_eq!(tracker.next_write(&log, log.last_index()).unwrap().seq, WriteSeq(1));
         log.truncate(Index(1));
         tracker.on_log_truncated(Index(1));
         tracker.advance_term(Term(2));
         log.push(Term(2), 10);
         log.push(Term(2), 10);
-        let write = tracker.next_write(&log).unwrap();
+        let write = tracker.next_write(&log, log.last_index()).unwrap();
         assert_eq!(write.last_kept, LogId::new(Term(1), Index(1)));
         assert_eq!(write.range, Some(IndexRange { first: Index(2), last: Index(3) }));
         tracker.on_persisted(WriteSeq(1));
@@ -386,7 +386,7 @@ mod tests {
     #[test]
     fn on_disk_position_is_unchanged_until_overwrite_completes() {
         let (mut log, mut tracker) = (build_log(&[1, 1, 1]), new_tracker(1));
-        tracker.next_write(&log).unwrap();
+        tracker.next_write(&log, log.last_index()).unwrap();
         tracker.on_persisted(WriteSeq(1));
         let old_position = (Term(1), LogId::new(Term(1), Index(3)));
         log.truncate(Index(1));
@@ -394,7 +394,7 @@ mod tests {
         tracker.advance_term(Term(2));
         log.push(Term(2), 10);
         assert_eq!(tracker.on_disk_position(), old_position);
-        tracker.next_write(&log).unwrap();
+        tracker.next_write(&log, log.last_index()).unwrap();
         assert_eq!((tracker.on_disk_position(), tracker.durable_index()), (old_position, Index(1)));
         tracker.on_persisted(WriteSeq(2));
         assert_eq!(tracker.on_disk_position(), (Term(2), LogId::new(Term(2), Index(2))));
@@ -406,36 +406,36 @@ mod tests {
         log.truncate(Index(1));
         tracker.on_log_truncated(Index(1));
         log.push(Term(2), 10);
-        let write = tracker.next_write(&log).unwrap();
+        let write = tracker.next_write(&log, log.last_index()).unwrap();
         assert_eq!((write.last_kept, write.hard_state), (LogId::ORIGIN, None));
         assert_eq!(write.range, Some(IndexRange { first: Index(1), last: Index(2) }));
-        assert_eq!(tracker.next_write(&log), None);
+        assert_eq!(tracker.next_write(&log, log.last_index()), None);
     }
 
     #[test]
     fn log_reset_is_durable_only_after_its_own_write() {
         let (mut log, mut tracker) = (build_log(&[1, 1, 1, 1]), new_tracker(1));
-        tracker.next_write(&log).unwrap();
+        tracker.next_write(&log, log.last_index()).unwrap();
         tracker.advance_term(Term(3));
         let base = LogId::new(Term(2), Index(3));
         log.reset(base);
         tracker.on_log_reset(Index(1), base);
         log.push(Term(3), 10);
-        let hard_state_write = tracker.next_write(&log).unwrap();
+        let hard_state_write = tracker.next_write(&log, log.last_index()).unwrap();
         let old_end = LogId::new(Term(1), Index(4));
         assert_eq!(
             (hard_state_write.last_kept, hard_state_write.range, hard_state_write.reset),
             (old_end, None, None)
         );
-        let reset_write = tracker.next_write(&log).unwrap();
+        let reset_write = tracker.next_write(&log, log.last_index()).unwrap();
         assert_eq!(
             (reset_write.hard_state, reset_write.range, reset_write.reset),
             (None, None, Some(base))
         );
-        let entries_write = tracker.next_write(&log).unwrap();
+        let entries_write = tracker.next_write(&log, log.last_index()).unwrap();
         assert_eq!((entries_write.last_kept, entries_write.reset), (base, None));
         assert_eq!(entries_write.range, Some(IndexRange { first: Index(4), last: Index(4) }));
-        assert_eq!(tracker.next_write(&log), None);
+        assert_eq!(tracker.next_write(&log, log.last_index()), None);
         for (seq, durable_index, last_on_disk) in
             [(1, 1, old_end), (2, 1, old_end), (3, 3, base), (4, 4, LogId::new(Term(3), Index(4)))]
         {

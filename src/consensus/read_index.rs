@@ -257,7 +257,9 @@ impl Raft {
         if seq > self.follower_reads.last_sent_seq {
             return;
         }
-        if let Some((_, log_time)) = confirmed {
+        if let Some((index, log_time)) = confirmed {
+            // Otherwise the reads would wait for the next AppendEntries, which may be held.
+            self.advance_match_and_commit(Index::ZERO, index);
             self.observe_log_time(self.durability.current_term(), log_time);
         }
         let read_index = confirmed.map(|(index, _)| index);

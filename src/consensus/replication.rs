@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use raft_model::events::RoleChangeReason;
 use raft_model::{
-    AppendEntriesReply, Index, LogId, Member, Message, MessageBody, NodeId, PeerMatch, Round, Time,
+    AppendEntriesReply, Index, IndexRange, LogId, Member, Message, MessageBody, NodeId, PeerMatch,
+    Round, Time,
 };
 
 use super::apply_backlog::LeadershipReadiness;
@@ -50,6 +51,8 @@ pub(super) struct LeaderState {
     /// The commit index when a peer's progress was last reset. The match indexes may no longer show
     /// a quorum for it.
     pub(super) commit_at_reset: Index,
+    /// See [`Raft::hold_entries_after`].
+    pub(super) held: Option<IndexRange>,
 }
 
 impl LeaderState {
@@ -65,6 +68,7 @@ impl LeaderState {
             has_sent_timeout_now: false,
             last_handoff_target: None,
             commit_at_reset: Index::ZERO,
+            held: None,
         }
     }
 

@@ -4,6 +4,7 @@
 //! - Identifiers: [`NodeId`], [`Member`], [`Term`], [`Index`] and [`LogId`].
 //! - Log entries: [`EntryRef`] and [`Batch`]. An entry has one encoding, in memory, on disk and on the wire.
 //! - Raft's RPCs and persistent state: [`Message`], [`HardState`] and [`Configuration`].
+//! - Commit groups: the [`Gatherer`], which leaders and gates share.
 //! - What operators see: the log [`events`], their reasons, and health problems.
 //! - Time: [`Time`] is measured by one process, and [`LogTime`] is replicated in the log.
 //!
@@ -35,6 +36,7 @@ mod entry;
 pub mod etcd_trailer;
 pub mod events;
 pub mod feature_level;
+mod gathering;
 mod hash;
 mod ids;
 mod index_range;
@@ -68,6 +70,7 @@ pub use configuration_entry::ConfigurationEntry;
 pub use crc::crc32;
 pub use entry::{ENTRY_FORMAT, ENTRY_HEADER_BYTES, EntryHeader, EntryKind, EntryRef};
 pub use entry::{EntryError, MAX_ENTRY_BYTES};
+pub use gathering::Gatherer;
 pub use hash::Hash128;
 pub use hash::read_uint_le;
 pub use ids::{

@@ -60,6 +60,11 @@ pub trait Io {
         None
     }
 
+    /// Whether a leader gathers commit groups. The simulator compares both ways.
+    fn gathers_writes(&self) -> bool {
+        true
+    }
+
     /// Responds to an admin request about the process, or returns the reason why it can't.
     fn handle_admin_request(&mut self, request: &AdminRequest) -> Result<Vec<u8>, String> {
         Err(format!("this node can't answer {request:?}"))

@@ -53,6 +53,10 @@ impl Driver {
         self.flow.fix_window(Load { bytes, entries });
     }
 
+    pub(crate) const fn disable_gathering(&mut self) {
+        self.flow.disable_gathering();
+    }
+
     pub fn set_max_archive_age(&mut self, max_age: MaxArchiveAge) {
         self.log.set_max_archive_age(max_age);
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use raft_consensus::Input;
 use raft_model::Time;
-use raft_storage::{FileReport, LogReport, StorageError};
+use raft_storage::{FileReport, LogOutcome, LogReport, StorageError};
 
 use super::Driver;
 use super::consensus::JobReport;
@@ -16,6 +16,9 @@ use super::log::FileResult;
 impl Driver {
     pub(super) fn on_log_done(&mut self, report: LogReport, elapsed: Duration) {
         self.snapshots.record_log_write(&report);
+        if let LogOutcome::Written { bytes: bytes @ 1.., .. } = report.outcome {
+            self.flow.record_sync(bytes, elapsed);
+        }
         self.log.on_write_done(
             &mut self.consensus,
             report,

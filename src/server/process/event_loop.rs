@@ -26,6 +26,7 @@ use super::cut_off::CutOff;
 use super::directory_watcher::DirectoryWatcher;
 use super::fd_limit::clamp_max_connections;
 use super::memory_rlimit::MemoryRlimit;
+use super::precise_timer::PreciseTimer;
 use super::signals::{EmbeddedRequest, Signals};
 use super::threads::{ReportSender, WorkerThreads};
 use crate::connections::connection::ConnectionId;
@@ -38,6 +39,7 @@ use crate::monitoring::http::{self, HttpServer};
 use crate::shell::{NodeSettings, Server};
 
 const LISTENER_TOKEN: Token = Token(0);
+/// Only ends the wait, for a worker thread or the timer.
 const WAKER_TOKEN: Token = Token(1);
 const SIGNALS_TOKEN: Token = Token(2);
 
@@ -72,6 +74,7 @@ pub(super) struct EventLoop {
 /// The event sources of the loop, and the state that it needs to handle signals.
 pub(super) struct LoopResources {
     poll: Poll,
+    timer: PreciseTimer,
     http: HttpServer,
     /// The source of signals. In a node that is embedded in an application, it also holds the
     /// application's callbacks.
@@ -118,6 +121,7 @@ pub(super) fn create_resources(
     let registry = poll.registry().try_clone().map_err(system_error("to wait for events"))?;
     let (report_tx, reports) = channel();
     let waker = Waker::new(&registry, WAKER_TOKEN).map_err(system_error("to be woken"))?;
+    let timer = PreciseTimer::register(&registry, WAKER_TOKEN).map_err(system_error("a timer"))?;
     let report_sender = ReportSender { report_tx, waker: Arc::new(waker) };
     for listener in &mut listeners {
         let registered = registry.register(listener, LISTENER_TOKEN, Interest::READABLE);
@@ -132,6 +136,7 @@ pub(super) fn create_resources(
     let memory_sampler = MemorySampler::default();
     let resources = LoopResources {
         poll,
+        timer,
         http,
         signals,
         reports,
@@ -219,35 +224,40 @@ impl EventLoop {
         {}
     }
 
-    /// Waits for an event or a deadline, and lets the server handle it.
-    fn run_iteration(&mut self, events: &mut Events) -> Result<(), ExitReason> {
+    /// Waits for an event or a deadline. Returns the longest time that this should have taken.
+    fn wait(&mut self, events: &mut Events) -> io::Result<Duration> {
         let certificate_timeout = (self.resources.reload.certificate_watcher.settings.mode
             != TlsMode::Off)
             .then_some(CERTIFICATE_CHECK_INTERVAL);
-        let http_timeout = self.resources.http.timeout(self.server.now);
-        // A process pause is detected only if it outlasts the poll timeout, and any pause long
-        // enough to cause a leader change must be detected.
-        let max_sleep = Some(self.server.config().cluster.election_timeout / 4);
         let timeouts = [
             self.server.poll_timeout(),
             certificate_timeout,
-            http_timeout,
-            max_sleep,
+            self.resources.http.timeout(self.server.now),
             self.resources.service_manager.max_wait(),
         ];
-        let timeout = timeouts.into_iter().flatten().min();
-        if let Err(error) = self.resources.poll.poll(events, timeout)
-            && error.kind() != io::ErrorKind::Interrupted
-        {
-            return Err(ExitReason::System { resource: "to wait for events", error });
+        // A process pause is detected only if it outlasts the poll timeout, and any pause long
+        // enough to cause a leader change must be detected.
+        let max_sleep = self.server.config().cluster.election_timeout / 4;
+        let timeout = timeouts.into_iter().flatten().fold(max_sleep, Duration::min);
+        let poll_timeout = self.resources.timer.prepare_wait(timeout)?;
+        match self.resources.poll.poll(events, Some(poll_timeout)) {
+            Err(error) if error.kind() != io::ErrorKind::Interrupted => Err(error),
+            _ => Ok(timeout),
         }
+    }
+
+    /// Waits for an event or a deadline, and lets the server handle it.
+    fn run_iteration(&mut self, events: &mut Events) -> Result<(), ExitReason> {
+        let timeout = self
+            .wait(events)
+            .map_err(|error| ExitReason::System { resource: "to wait for events", error })?;
         if let Some(watcher) = &self.directory_watcher
             && let Some(quarantines) =
                 watcher.check(self.server.join_policy().is_auto_join_enabled())?
         {
             self.server.record_quarantines(quarantines);
         }
-        self.server.start_iteration(timeout);
+        self.server.start_iteration(Some(timeout));
         self.handle_events(events)?;
         let metrics_requests = self.handle_embedded_requests()?;
         while let Ok(report) = self.resources.reports.try_recv() {

@@ -9,6 +9,7 @@ pub(super) mod fd_limit;
 mod member_record;
 mod memory_rlimit;
 pub(super) mod misplaced_data;
+mod precise_timer;
 pub(super) mod signals;
 pub(super) mod startup;
 pub(super) mod startup_monitor;

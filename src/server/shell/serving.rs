@@ -153,6 +153,9 @@ impl<I: Io> Server<I> {
         if self.io.treats_data_as_large() {
             driver.treat_data_as_large();
         }
+        if !self.io.gathers_writes() {
+            driver.disable_gathering();
+        }
         if let Some((bytes, entries)) = self.io.fixed_write_window() {
             driver.fix_write_window(bytes, entries);
         }

@@ -22,7 +22,7 @@ use std::time::Duration;
 use raft_consensus::{AppendPermit, Input, LogLimits, Output, Raft, RaftError};
 use raft_model::events::{HealthCode, RoleChangeReason};
 use raft_model::{
-    Boot, BootstrapEntry, ClusterId, EntryHeader, EntryKind, Epoch, Member, Term, Time,
+    Boot, BootstrapEntry, ClusterId, EntryHeader, EntryKind, Epoch, Index, Member, Term, Time,
 };
 use raft_wire::{LeaderHint, StorageKind, VersionRange};
 
@@ -216,6 +216,10 @@ impl RaftHandle {
         bytes: u64,
     ) -> Result<EntryHeader, RaftError> {
         self.raft.append(permit, kind, bytes)
+    }
+
+    pub(crate) fn hold_entries_after(&mut self, index: Index) {
+        self.raft.hold_entries_after(index);
     }
 
     /// Appends a no-op, if this node accepts proposals and all its entries are committed.

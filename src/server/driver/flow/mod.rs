@@ -5,6 +5,7 @@
 //! where they can still be *shed*: rejected without effect. A write is shed if the queue is full, or
 //! if it could no longer be applied by its deadline.
 
+mod groups;
 mod load;
 mod overload;
 mod queue;
@@ -19,6 +20,7 @@ use std::time::Duration;
 use raft_model::events::OverloadedResource;
 use raft_model::{Index, LogId, Time};
 
+use self::groups::CommitGroups;
 pub(crate) use self::load::{Load, Room};
 use self::overload::OverloadMonitor;
 use self::queue::FairQueue;
@@ -53,6 +55,7 @@ const EXPLAINED_REJECTIONS: usize = 16;
 #[derive(Debug)]
 pub(crate) struct FlowControl {
     window: Window,
+    groups: CommitGroups,
     queue: FairQueue,
     /// A lower bound on the times at which the waiting writes expire.
     earliest_expiry: Option<Time>,
@@ -89,6 +92,7 @@ impl FlowControl {
     pub(crate) fn new(replica: &Replica) -> FlowControl {
         FlowControl {
             window: Window::new(replica.has_custom_machine()),
+            groups: CommitGroups::default(),
             queue: FairQueue::default(),
             earliest_expiry: None,
             next_search_at: Time::ZERO,
@@ -103,8 +107,18 @@ impl FlowControl {
         self.window.fixed_limit = Some(limit);
     }
 
+    pub(crate) const fn disable_gathering(&mut self) {
+        self.groups.is_disabled = true;
+    }
+
     pub(crate) fn deadline(&self, now: Time) -> Option<Time> {
-        earliest([self.expiry_deadline(now), self.retries.deadline(), self.window.rest_end])
+        let FlowControl { window, groups, retries, .. } = self;
+        earliest([
+            self.expiry_deadline(now),
+            retries.deadline(),
+            window.rest_end,
+            groups.deadline(),
+        ])
     }
 
     /// Forgets the entries of the term in which this node was the leader.
@@ -181,6 +195,17 @@ impl FlowControl {
         if let Some(write) = write {
             self.numbered_writes.insert(write, index, replica.applied_index());
         }
+    }
+
+    /// Records that the log thread has made this many bytes of entries durable.
+    pub(crate) fn record_sync(&mut self, bytes: u64, elapsed: Duration) {
+        self.groups.record_sync(bytes, elapsed);
+    }
+
+    /// Decides whether the newest writes wait for others, to form a commit group with them.
+    #[inline]
+    pub(crate) fn gather_writes(&mut self, consensus: &mut RaftHandle, replica: &Replica) {
+        self.groups.gather(consensus, replica.applied_index());
     }
 
     /// Takes note of the entries that have become durable, committed or applied.

@@ -77,6 +77,7 @@ impl FlowControl {
         if size.entries > 0 {
             let (now, last_index) = (consensus.now(), consensus.raft().last_log_id().index);
             self.window.on_appended(now, last_index, size, size_in_headroom, received_at);
+            self.groups.write_count += size.entries;
         }
         size.entries as usize
     }

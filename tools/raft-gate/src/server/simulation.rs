@@ -41,6 +41,11 @@ impl<I: Io> EventLoop<I> {
         EventLoop::new(io, gate, (options, auth), factory, usize::MAX, cluster)
     }
 
+    /// Sends write batches without waiting for the clients that were just answered.
+    pub const fn disable_gathering(&mut self) {
+        self.gate.disable_gathering();
+    }
+
     /// The number of write batches that the gate has sent.
     pub const fn sent_batch_count(&self) -> u64 {
         self.gate.clients.counters().write_batches

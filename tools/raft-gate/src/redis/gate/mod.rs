@@ -113,6 +113,10 @@ impl Gate {
         self
     }
 
+    pub(crate) const fn disable_gathering(&mut self) {
+        self.outboxes.gathers_writes = false;
+    }
+
     /// Describes any one resource that the gate holds for clients. Once the last client has
     /// disconnected, such a resource is a leak.
     pub(crate) fn find_client_resource(&self) -> Option<&'static str> {
@@ -201,6 +205,7 @@ impl Gate {
             // If all its commands were withdrawn, the next batch is tried.
             if batch.command_count() > 0 {
                 self.clients.counters_mut().write_batches += 1;
+                self.outboxes.on_write_sent(&mut batch, self.env.now());
                 return Some(self.outboxes.seal_batch(batch, &self.env));
             }
         }

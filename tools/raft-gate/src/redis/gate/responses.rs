@@ -34,11 +34,14 @@ impl Gate {
     /// Handles the cluster's response to a work item, and replies to its clients.
     pub(crate) fn handle_response(
         &mut self,
-        work: WorkItem,
+        mut work: WorkItem,
         result: Result<ReplyBody, ClientError>,
         now: ClockReading,
     ) {
         self.env.set_clock(now);
+        if let WorkItem::Batch(batch) = &mut work {
+            self.outboxes.on_response(batch, now.time);
+        }
         match (work, result) {
             // A write batch was applied. This leads to `reply_to_writes`, but with client tracking
             // only after the gate has received the write's change notifications.

@@ -8,6 +8,7 @@
 //! A *direct* batch is a store transaction, and accepts only simple writes. In an *executed* batch,
 //! the leader runs arbitrary commands.
 
+mod groups;
 mod lookahead;
 mod probes;
 mod reads;
@@ -21,6 +22,7 @@ use raft_model::Time;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
+use self::groups::CommitGroups;
 use self::lookahead::{SMALL_PIPELINE_BYTES, needs_other_kind};
 use self::probes::BusyQueues;
 pub(crate) use self::probes::needs_logged_attempt;
@@ -66,6 +68,8 @@ pub(crate) struct Outboxes {
     pub(crate) slow_calls: SlowCalls,
     /// A simulation must not depend on the nodes' real clocks.
     is_simulated: bool,
+    /// Cleared for the simulator's comparisons.
+    pub(crate) gathers_writes: bool,
 }
 
 /// One user's unsent batches, oldest first.
@@ -74,6 +78,7 @@ struct Outbox {
     /// The batches that need a log entry.
     writes: VecDeque<Batch>,
     reads: VecDeque<Batch>,
+    groups: CommitGroups,
 }
 
 impl Outboxes {
@@ -87,6 +92,7 @@ impl Outboxes {
             busy_queues: BusyQueues::default(),
             slow_calls: SlowCalls::default(),
             is_simulated: false,
+            gathers_writes: true,
         }
     }
 
@@ -135,6 +141,9 @@ impl Outboxes {
         if let Some(unconfirmed) = unconfirmed {
             outbox.hold_until_confirmed(unconfirmed.last);
         }
+        outbox.groups.observe(now, &outbox.writes);
+        let is_gathering =
+            self.gathers_writes && outbox.groups.deadline().is_some_and(|deadline| deadline > now);
         // All slow batches have the same limit, or the less slow ones would starve the others.
         let slowest = outbox.writes.iter().filter_map(|batch| batch.slow_call_time).max();
         let rank_if_ready = |(index, batch): (usize, &Batch)| {
@@ -160,7 +169,9 @@ impl Outboxes {
             let is_worth_sending =
                 batch.is_closed || batch.is_exclusive || batch.is_half_full() || has_successor;
             let has_scripts = !batch.calls.scripts.is_empty();
-            let max_in_flight = if batch.linger_deadline <= now {
+            let max_in_flight = if is_gathering && batch.weight() == BatchWeight::Light {
+                0
+            } else if batch.linger_deadline <= now {
                 MAX_SMALL_BATCHES_IN_FLIGHT
             } else if has_scripts {
                 SCRIPT_TARGET_IN_FLIGHT
@@ -174,10 +185,23 @@ impl Outboxes {
         outbox.writes.remove(index)
     }
 
+    /// Records that a batch from [`Outboxes::poll_write`] is being sent.
+    pub(crate) fn on_write_sent(&mut self, batch: &mut Batch, now: Time) {
+        self.by_user[batch.user].groups.on_sent(now, batch);
+    }
+
+    pub(crate) fn on_response(&mut self, batch: &mut Batch, now: Time) {
+        // The user's last client may have left.
+        if let Some(Outbox { writes, groups, .. }) = self.by_user.get_mut(batch.user) {
+            groups.on_response(now, batch);
+            groups.observe(now, writes);
+        }
+    }
+
     /// Withdraws the retry of a client's blocking command, which is the client's only call. Returns
     /// false if the retry was already sent.
     pub(crate) fn withdraw(&mut self, user: UserId, id: ClientId) -> bool {
-        let Outbox { writes, reads } = &mut self.by_user[user];
+        let Outbox { writes, reads, .. } = &mut self.by_user[user];
         [writes, reads].into_iter().any(|queue| {
             let was_removed = queue.iter_mut().any(|batch| batch.remove_last_call(id));
             queue.retain(|batch| batch.command_count() > 0);
@@ -216,7 +240,7 @@ impl Outboxes {
     /// The batch that has the client's earlier commands, if it wasn't sent yet.
     pub(crate) fn unsent_batch(&mut self, slot: usize, clients: &Clients) -> Option<&mut Batch> {
         let ClientState::InBatch(batch_id) = clients[slot].state else { return None };
-        let Outbox { writes, reads } = &mut self.by_user[clients[slot].user];
+        let Outbox { writes, reads, .. } = &mut self.by_user[clients[slot].user];
         writes.iter_mut().rev().chain(reads.iter_mut().rev()).find(|batch| batch.id == batch_id)
     }
 
@@ -446,12 +470,13 @@ impl Outbox {
         self.writes.iter().chain(&self.reads).map(|batch| batch.deadline).min()
     }
 
-    /// When the next batch stops lingering.
+    /// When the next batch stops waiting for more commands.
     fn linger_deadline(&self, now: Time) -> Option<Time> {
         self.writes
             .iter()
             .chain(&self.reads)
             .map(|batch| batch.linger_deadline)
+            .chain(self.groups.deadline().filter(|_| !self.writes.is_empty()))
             .filter(|deadline| *deadline > now)
             .min()
     }

@@ -78,6 +78,8 @@ pub(crate) struct Batch {
     /// When a write batch stops waiting for more commands, which it does only while another batch
     /// is in flight. A read batch then stops waiting for an ordinary connection.
     pub(in crate::redis::gate) linger_deadline: Time,
+    /// When a light write batch was sent, and with how many commands.
+    pub(in crate::redis::gate) departure: Option<(Time, u64)>,
     pub(crate) kind: BatchKind,
     /// The session's name and the sequence number, if a client has chosen them with `RAFT.ONCE`,
     /// the gate's command for exactly-once writes. Such a batch has only that command.
@@ -162,6 +164,10 @@ impl Batch {
 
     pub(crate) const fn command_count(&self) -> usize {
         self.items.len()
+    }
+
+    pub(crate) const fn total_bytes(&self) -> usize {
+        self.total_bytes
     }
 
     /// The clients of all commands.
