@@ -83,7 +83,9 @@ pub fn run(scenario: &Scenario, is_verbose: bool) -> RunReport {
         return archives::run(scenario, is_verbose);
     }
     if let Some(plan) = &scenario.flows {
-        return overload::flows::run(scenario, plan, is_verbose);
+        let is_for_groups = scenario.has_fault(Fault::Groups);
+        let run = if is_for_groups { overload::groups::run } else { overload::flows::run };
+        return run(scenario, plan, is_verbose);
     }
     let mut sim = Simulation::new(scenario, is_verbose);
     match (scenario.accident(), scenario.lone_overload()) {

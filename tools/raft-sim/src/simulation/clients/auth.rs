@@ -22,6 +22,7 @@ use raft_wire::{Consistency, PERMISSION_DENIED, ReplyBody, RequestBody};
 
 use super::connection::{ClientConnection, ConnectionEvent, Timer, endpoint};
 use crate::simulation::host::sim_io::SharedNetwork;
+use crate::simulation::network::SocketOwner;
 use crate::simulation::random::Random;
 use crate::simulation::report::recorder;
 use crate::simulation::scenario::{Fault, Scenario};
@@ -40,7 +41,7 @@ const RESPONSE_TIMEOUT_NANOS: u64 = 2_000_000_000;
 /// could be lost too.
 pub(super) fn has_users(scenario: &Scenario) -> bool {
     // These check times, and the constant changes of permissions would hold up all writes.
-    let checks_times = scenario.has_fault(Fault::Guards) || scenario.has_fault(Fault::Flows);
+    let checks_times = scenario.has_fault(Fault::Guards) || scenario.flows.is_some();
     let is_allowed = scenario.limits_data_loss && scenario.runs_store() && !checks_times;
     is_allowed && Random::stream(scenario.seed, "users").permille(250)
 }
@@ -243,9 +244,12 @@ impl AuthClient {
         let auth = token_auth(if self.is_admin { ADMIN_TOKEN } else { GUEST_TOKEN });
         let handshake = HandshakeOptions::new(self.cluster_name, StartNumber(1)).with_auth(&auth);
         let target = endpoint(node_id.into());
-        let Some(mut connection) =
-            ClientConnection::open(network, self.client_index, target, &handshake)
-        else {
+        let Some(mut connection) = ClientConnection::open(
+            network,
+            SocketOwner::Client(self.client_index),
+            target,
+            &handshake,
+        ) else {
             return self.schedule_next_request(network);
         };
         connection.channel.queue_request(1, Duration::from_secs(1), body);

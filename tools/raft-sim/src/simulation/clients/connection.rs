@@ -111,7 +111,7 @@ pub(super) fn unreachable_event() -> CallEvent {
 /// From then on, the client writes requests into `channel` and calls [`ClientConnection::flush`].
 /// Dropping the value closes the connection.
 #[derive(Debug)]
-pub(super) struct ClientConnection {
+pub(crate) struct ClientConnection {
     /// The simulated socket.
     stream: SimStream,
     /// The client library's end of the wire protocol. It buffers the bytes in both directions, and
@@ -119,14 +119,14 @@ pub(super) struct ClientConnection {
     pub(crate) channel: Channel,
     pub(crate) address: Address,
     /// The node that has accepted the handshake. `None` until one has.
-    pub(super) accepted_by: Option<raft_wire::PeerInfo>,
+    pub(crate) accepted_by: Option<raft_wire::PeerInfo>,
     /// Why the last socket read stopped. It is acted on only after the frames of that read have
     /// been returned, so that a reply just before the end of the stream isn't lost.
     read_stop_reason: Option<FillStopReason>,
 }
 
 /// An event on a client connection.
-pub(super) enum ConnectionEvent {
+pub(crate) enum ConnectionEvent {
     Accepted,
     Reply(Reply),
     /// The connection couldn't be established ([`CallEvent::Unopened`]), or was lost
@@ -146,11 +146,11 @@ impl ClientConnection {
     /// Starts connecting to a node. Returns `None` if no host has its address.
     pub(crate) fn open(
         network: &SharedNetwork,
-        client_index: usize,
+        owner: SocketOwner,
         target: Endpoint,
         handshake: &HandshakeOptions,
     ) -> Option<ClientConnection> {
-        let stream = dial(network, SocketOwner::Client(client_index), &target.address).ok()?;
+        let stream = dial(network, owner, &target.address).ok()?;
         // Only the channel is kept, so the connection gets a dummy socket. The peer poses as
         // localhost, since without TLS the client sends its token only there.
         let connection =

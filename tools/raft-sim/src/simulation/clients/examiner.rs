@@ -17,6 +17,7 @@ use super::auth::client_auth;
 use super::connection::{ClientConnection, ConnectionEvent, endpoint};
 use crate::simulation::event_queue::SimEvent;
 use crate::simulation::invariants::CheckError;
+use crate::simulation::network::SocketOwner;
 use crate::simulation::random::Random;
 use crate::simulation::report::recorder;
 use crate::simulation::{Scenario, Simulation, SimulationPhase};
@@ -84,7 +85,12 @@ impl Simulation {
         let handshake = HandshakeOptions::new(self.scenario.cluster_name(), StartNumber(1))
             .with_auth(&client_auth(&self.scenario));
         let target = endpoint(host.address_index + 1);
-        let opened = ClientConnection::open(&self.network, EXAMINER_INDEX, target, &handshake);
+        let opened = ClientConnection::open(
+            &self.network,
+            SocketOwner::Client(EXAMINER_INDEX),
+            target,
+            &handshake,
+        );
         let Some(mut connection) = opened else { return };
         for (id, body) in requests() {
             connection.channel.queue_request(id, Duration::from_secs(1), body);

@@ -59,6 +59,7 @@ use super::random::Random;
 use super::report::recorder;
 use super::scenario::{Fault, Scenario};
 use crate::check::{self, History};
+use crate::simulation::network::SocketOwner;
 
 /// The purpose of a client's call.
 #[derive(Debug)]
@@ -439,7 +440,12 @@ impl SimClient {
         }
         // The old connection is closed first.
         self.connection = None;
-        self.connection = ClientConnection::open(network, self.index, endpoint, &self.handshake);
+        self.connection = ClientConnection::open(
+            network,
+            SocketOwner::Client(self.index),
+            endpoint,
+            &self.handshake,
+        );
         if self.connection.is_none() {
             self.on_connection_lost(network, history, unreachable_event());
         }

@@ -16,6 +16,7 @@ use raft_state::kv::{KeyRange, UNKNOWN_CREATION, WatchQuery};
 use super::auth::client_auth;
 use super::connection::{ClientConnection, ConnectionEvent, Timer, endpoint, unreachable_event};
 use crate::simulation::host::sim_io::SharedNetwork;
+use crate::simulation::network::SocketOwner;
 use crate::simulation::random::Random;
 use crate::simulation::report::recorder;
 use crate::simulation::scenario::Scenario;
@@ -142,8 +143,12 @@ impl Watcher {
                 self.timer.set(deadline.as_nanos());
                 // The old connection is closed first.
                 self.connection = None;
-                self.connection =
-                    ClientConnection::open(network, self.client_index, endpoint, &self.handshake);
+                self.connection = ClientConnection::open(
+                    network,
+                    SocketOwner::Client(self.client_index),
+                    endpoint,
+                    &self.handshake,
+                );
                 if self.connection.is_none() {
                     self.on_connection_lost(network, unreachable_event());
                 }

@@ -29,7 +29,7 @@ use super::{Fault, Scenario, Simulation, SimulationPhase};
 const ISOLATING_FAULTS: [Fault; 4] = [Fault::Crashes, Fault::PowerCuts, Fault::Pauses, Fault::Cuts];
 
 /// The faults that last for the whole simulation or have their own schedule.
-const SEPARATELY_SCHEDULED_FAULTS: [Fault; 22] = [
+const SEPARATELY_SCHEDULED_FAULTS: [Fault; 23] = [
     Fault::Delays,
     Fault::DiskErrors,
     Fault::FullDisks,
@@ -52,6 +52,7 @@ const SEPARATELY_SCHEDULED_FAULTS: [Fault; 22] = [
     Fault::Overloads,
     Fault::Guards,
     Fault::Flows,
+    Fault::Groups,
 ];
 
 #[derive(Debug)]

@@ -17,7 +17,7 @@ use crate::simulation::overload::{
     Arrivals, BYSTANDER_INTERVAL, GateLoad, LoadContext, LoadLevel, LoadSource,
 };
 use crate::simulation::random::Random;
-use crate::simulation::scenario::{Scenario, WriterPlan};
+use crate::simulation::scenario::{Pace, Scenario, WriterPlan};
 
 /// The share of bulk writes that are pipelined between two small ones.
 const PIPELINE_PERMILLE: u64 = 250;
@@ -31,6 +31,8 @@ struct LoadGate {
     /// The connections that await replies.
     busy_connections: BTreeMap<u64, BusyConnection>,
     idle_connections: Vec<u64>,
+    /// When each of the clients that think about a reply is done.
+    thinking: Vec<u64>,
     bystander_connection: Option<u64>,
     bulk_arrivals: Arrivals,
     bystander_arrivals: Arrivals,
@@ -52,9 +54,12 @@ pub(in crate::simulation) fn create_load_source(
     index: usize,
 ) -> Option<Box<dyn LoadSource>> {
     let stream = |purpose| Random::stream(scenario.seed, &format!("{purpose} {index}"));
-    let interval = load.writers.map_or(0, |writers| writers.interval * writers.depth);
+    let interval = load.writers.map_or(0, |writers| writers.interval() * writers.depth);
     let mut rng = stream("load gate");
-    let (process, leader_probe) = super::start_gate(scenario, load.timeout, rng.next_u64());
+    let (mut process, leader_probe) = super::start_gate(scenario, load.timeout, rng.next_u64());
+    if !scenario.gathers_writes() {
+        process.disable_gathering();
+    }
     Some(Box::new(LoadGate {
         index,
         load,
@@ -63,6 +68,7 @@ pub(in crate::simulation) fn create_load_source(
         sockets: UpstreamSockets::new(SocketOwner::Load(index)),
         busy_connections: BTreeMap::new(),
         idle_connections: Vec::new(),
+        thinking: Vec::new(),
         bystander_connection: None,
         bulk_arrivals: Arrivals::new(interval, stream("redis load")),
         bystander_arrivals: Arrivals::new(BYSTANDER_INTERVAL, stream("redis bystander")),
@@ -76,7 +82,8 @@ impl LoadSource for LoadGate {
     }
 
     fn run(&mut self, context: &mut LoadContext<'_>) -> Option<u64> {
-        let writers = self.load.writers.filter(|_| context.level == LoadLevel::Overloaded);
+        let writers = self.load.writers.filter(|writers| context.level.includes(writers));
+        self.thinking.retain(|until| *until > context.now);
         let has_bystander = self.load.has_bystander && context.level != LoadLevel::Stopped;
         while let Some(writers) = writers
             && self.bulk_arrivals.take_due(context.now)
@@ -105,6 +112,7 @@ impl LoadSource for LoadGate {
                 self.bulk_arrivals.deadline().or(self.has_room(writers).then_some(context.now))
             }),
             self.bystander_arrivals.deadline().filter(|_| has_bystander),
+            self.thinking.iter().copied().min(),
         ];
         Some(arrivals.into_iter().flatten().fold(self.process.next_deadline().as_nanos(), u64::min))
     }
@@ -112,13 +120,14 @@ impl LoadSource for LoadGate {
 
 impl LoadGate {
     fn has_room(&self, writers: WriterPlan) -> bool {
-        (self.busy_connections.len() as u64) < writers.connections
+        ((self.busy_connections.len() + self.thinking.len()) as u64) < writers.connections
     }
 
     fn send_bulk_writes(&mut self, writers: WriterPlan, context: &mut LoadContext<'_>) {
         let connection_id = self.idle_connections.pop().unwrap_or_else(|| self.process.connect());
         let bulk = WriteKind::Bulk(writers.bytes);
-        if writers.depth == 1 && self.rng.permille(PIPELINE_PERMILLE) {
+        let is_pool = matches!(writers.pace, Pace::Interval(_));
+        if is_pool && writers.depth == 1 && self.rng.permille(PIPELINE_PERMILLE) {
             self.send(connection_id, &[WriteKind::Filler, bulk, WriteKind::Filler], context);
         } else {
             self.send(connection_id, &vec![bulk; writers.depth as usize], context);
@@ -158,6 +167,8 @@ impl LoadGate {
             self.busy_connections.remove(&connection_id);
             if self.bystander_connection != Some(connection_id) {
                 self.idle_connections.push(connection_id);
+                let think = |writers| self.bulk_arrivals.think(&writers, context.now);
+                self.thinking.extend(self.load.writers.and_then(think));
             }
         }
     }

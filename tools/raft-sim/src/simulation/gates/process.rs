@@ -103,6 +103,10 @@ impl GateProcess {
         GateProcess { event_loop, kernel, node_events: Vec::new(), last_client_id: 0 }
     }
 
+    pub(super) const fn disable_gathering(&mut self) {
+        self.event_loop.disable_gathering();
+    }
+
     /// Connects a new client, and returns its id.
     pub(super) fn connect(&mut self) -> u64 {
         self.last_client_id += 1;

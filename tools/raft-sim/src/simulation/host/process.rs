@@ -99,6 +99,7 @@ impl Simulation {
             feature_levels,
             treats_data_as_large: self.scenario.treats_data_as_large(host_id),
             fixed_write_window: self.scenario.flows.as_ref().and_then(|plan| plan.fixed_window),
+            gathers_writes: self.scenario.gathers_writes(),
             workers: None,
             log_work: None,
             file_work: None,

@@ -139,6 +139,7 @@ pub(crate) struct SimIo {
     /// Whether the node uses the code paths for large snapshots and entries even for small ones.
     pub(crate) treats_data_as_large: bool,
     pub(crate) fixed_write_window: Option<(u64, u64)>,
+    pub(crate) gathers_writes: bool,
     pub(crate) workers: Option<DiskWorkers>,
     /// The next work for the log thread.
     pub(crate) log_work: Option<LogWork>,
@@ -173,6 +174,10 @@ impl Io for SimIo {
 
     fn fixed_write_window(&self) -> Option<(u64, u64)> {
         self.fixed_write_window
+    }
+
+    fn gathers_writes(&self) -> bool {
+        self.gathers_writes
     }
 
     fn treats_data_as_large(&self) -> bool {

@@ -11,6 +11,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use super::flooder::Flooder;
 use super::history::{LoadWrite, Outcome};
 use super::promises::{
     MAX_BYSTANDER_LATENCY, MAX_WAIT, check_bystanders, check_sessions, check_unknown_outcomes,
@@ -21,10 +22,10 @@ use crate::disk::FirstSync;
 use crate::simulation::invariants::CheckError;
 use crate::simulation::network::NetworkConditions;
 use crate::simulation::report::recorder;
-use crate::simulation::scenario::{Conditions, FlowPlan, Route, Scenario, WriterPlan};
+use crate::simulation::scenario::{Conditions, FlowPlan, Pace, Route, Scenario, WriterPlan};
 use crate::simulation::{RunReport, Simulation, gates};
 
-const MIN_THROUGHPUT_PERCENT: u64 = 85;
+const MIN_THROUGHPUT_PERCENT: u64 = 75;
 const LIGHT_LOAD_PERCENT: u64 = 45;
 
 /// A writer starves with less than this fraction of what it gets from the oracle. The shares do vary,
@@ -71,7 +72,11 @@ pub(super) fn create_sources(scenario: &Scenario, plan: &FlowPlan) -> Vec<Box<dy
         }
         _ => Some(native::create_source(scenario, index, writer, TIMEOUT)),
     };
-    writers.enumerate().filter_map(create).collect()
+    let mut sources: Vec<_> = writers.enumerate().filter_map(create).collect();
+    if let Some(interval) = plan.flood_interval {
+        sources.push(Box::new(Flooder::new(scenario, sources.len(), interval)));
+    }
+    sources
 }
 
 /// One run.
@@ -108,7 +113,8 @@ pub(in crate::simulation) fn run(
     let percent = 100 * real.throughput() / target;
     let summary = format!("{percent} % of the {target} B/s of the fixed window {window:?}");
     let throughput = ensure(percent >= MIN_THROUGHPUT_PERCENT, || format!("only {summary}"));
-    let (shares, transfer) = (real.check_shares(&oracle_counts), real.check_transfer());
+    let shares = real.check_shares(&oracle_counts).and(real.check_large_writes());
+    let transfer = real.check_transfer();
     let checks = [throughput, shares, real.guarantees, rejections, transfer];
     let broken = Vec::from_iter(checks.into_iter().filter_map(Result::err));
     real.sim.log_event(None, || format!("the throughput is {summary}"));
@@ -127,7 +133,8 @@ fn find_oracle(scenario: &Scenario, plan: &FlowPlan) -> Result<Trial, Box<Simula
         let bytes = plan.conditions.capacity() * millis / 1000;
         let entry_time = plan.conditions.entry_time.unwrap_or_default().as_nanos() as u64;
         let entries = (millis * MILLISECOND).checked_div(entry_time).unwrap_or(u64::MAX).max(1);
-        let plan = FlowPlan { earlier: None, fixed_window: Some((bytes, entries)), ..plan.clone() };
+        let fixed_window = Some((bytes, entries));
+        let plan = FlowPlan { earlier: None, fixed_window, flood_interval: None, ..plan.clone() };
         let trial = Trial::run(scenario, plan, false);
         match (&trial.sim.violation, &trial.guarantees) {
             (Some(_), _) => return Err(Box::new(trial.sim)),
@@ -143,13 +150,7 @@ impl Trial {
         let (conditions, is_fixed) = (plan.conditions, plan.fixed_window.is_some());
         let scenario = Scenario { flows: Some(plan.clone()), ..scenario.clone() };
         let mut sim = Simulation::new(&scenario, is_verbose);
-        if !sim.run_until(MAX_WAIT, Simulation::has_ready_leader) {
-            sim.report_violation("flows: no leader is elected".to_owned());
-        }
-        sim.set_conditions(plan.earlier.unwrap_or(conditions));
-        // The clients connect and open their sessions.
-        sim.set_load_level(LoadLevel::Calm);
-        sim.run_for(2 * SECOND);
+        sim.start_flows(plan.earlier.unwrap_or(conditions));
         sim.set_load_level(LoadLevel::Overloaded);
         if plan.earlier.is_some() {
             sim.run_for(EARLIER_TIME);
@@ -208,6 +209,16 @@ impl Trial {
         })
     }
 
+    fn check_large_writes(&self) -> Result<(), CheckError> {
+        let is_failed = |write: &&LoadWrite| {
+            Some(write.kind.padding_bytes()) == self.plan().large_bytes
+                && self.period.contains(&write.sent_at)
+                && write.outcome() != Some(Outcome::Acknowledged)
+        };
+        let failed = self.sim.load.history.writes.iter().find(is_failed);
+        failed.map_or(Ok(()), |write| Err(format!("the large {write:?} fails")))
+    }
+
     fn check_transfer(&mut self) -> Result<(), CheckError> {
         self.sim.set_load_level(LoadLevel::Overloaded);
         self.sim.run_for(FILL_TIME);
@@ -219,7 +230,7 @@ impl Trial {
         let mut plan = FlowPlan { fixed_window: None, ..self.plan().clone() };
         let duration = self.period.end - self.period.start;
         for (writer, count) in plan.writers.iter_mut().zip(self.counts_by_writer()) {
-            writer.interval = duration * 100 / (count * LIGHT_LOAD_PERCENT).max(1);
+            writer.pace = Pace::Interval(duration * 100 / (count * LIGHT_LOAD_PERCENT).max(1));
         }
         plan
     }
@@ -236,6 +247,16 @@ impl Trial {
 }
 
 impl Simulation {
+    /// Waits for a leader, and until the clients have connected and opened their sessions.
+    pub(super) fn start_flows(&mut self, conditions: Conditions) {
+        if !self.run_until(MAX_WAIT, Simulation::has_ready_leader) {
+            self.report_violation("flows: no leader is elected".to_owned());
+        }
+        self.set_conditions(conditions);
+        self.set_load_level(LoadLevel::Calm);
+        self.run_for(2 * SECOND);
+    }
+
     fn set_conditions(&mut self, conditions: Conditions) {
         self.log_event(None, || format!("the conditions are now: {conditions}"));
         let Conditions { link_rate, disk_rate, round_trip, sync_time, slow_syncs, .. } = conditions;

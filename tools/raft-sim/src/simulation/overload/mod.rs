@@ -7,7 +7,9 @@
 //! latency. Otherwise the overload lasts for a few seconds among the other faults, and only the
 //! outcomes of the writes are checked. Times are in nanoseconds.
 
+mod flooder;
 pub(super) mod flows;
+pub(super) mod groups;
 pub(super) mod history;
 mod native;
 mod operator;
@@ -51,10 +53,18 @@ const MIN_SEND_BUFFER_BYTES: u64 = 16 << 10;
 pub(super) enum LoadLevel {
     /// Only the bystanders.
     Calm,
-    /// All clients.
+    /// The bystanders, and the writers from before a change of the load.
+    Earlier,
+    /// The bystanders and all other writers.
     Overloaded,
     /// None.
     Stopped,
+}
+
+impl LoadLevel {
+    pub(super) fn includes(self, writer: &WriterPlan) -> bool {
+        self == if writer.is_earlier { LoadLevel::Earlier } else { LoadLevel::Overloaded }
+    }
 }
 
 pub(super) struct LoadContext<'a> {
@@ -105,6 +115,12 @@ impl Arrivals {
         is_due
     }
 
+    /// Lets the writer think before its next write. Returns when that is due, if it does.
+    pub(super) fn think(&mut self, writer: &WriterPlan, now: u64) -> Option<u64> {
+        let time = writer.think_time(&mut self.rng);
+        (time > 0).then_some(now + time)
+    }
+
     /// When the next write is due. `None` if only a response can allow another one.
     pub(super) fn deadline(&self) -> Option<u64> {
         (self.mean_interval > 0).then_some(self.next_at)
@@ -128,8 +144,7 @@ impl Load {
             sources = native::create_sources(scenario, plan, interval);
             if scenario.runs_store() && (plan.has_redis_load || plan.is_alone) {
                 let (route, bytes) = (Route::Gate, plan.write_bytes);
-                let writers =
-                    WriterPlan { route, bytes, connections: u64::MAX, depth: 1, interval };
+                let writers = WriterPlan::new(route, bytes, u64::MAX, 1, interval);
                 let load = GateLoad {
                     writers: plan.has_redis_load.then_some(writers),
                     has_bystander: plan.is_alone,

@@ -50,6 +50,8 @@ struct NativeClient {
     machine_name: Option<&'static str>,
     shared: SharedDispatcher,
     arrivals: Arrivals,
+    /// Until when the client thinks about the last response.
+    thinks_until: Option<u64>,
     session: SessionState,
     session_name: Vec<u8>,
     /// The last sequence number. It is counted without a session too.
@@ -80,7 +82,7 @@ pub(super) fn create_sources(
             (single_count, 1, plan.write_nanos / single_count),
         ] {
             let (route, bytes) = (Route::Direct, plan.write_bytes);
-            let writer = WriterPlan { route, bytes, connections, depth, interval };
+            let writer = WriterPlan::new(route, bytes, connections, depth, interval);
             clients.extend((0..connections).map(|_| Some(writer)));
         }
     }
@@ -96,7 +98,8 @@ pub(super) fn create_source(
     timeout: Duration,
 ) -> Box<dyn LoadSource> {
     let mut rng = Random::stream(scenario.seed, &format!("load {index}"));
-    let interval = writer.map_or(BYSTANDER_INTERVAL, |writer| writer.interval * writer.connections);
+    let interval =
+        writer.map_or(BYSTANDER_INTERVAL, |writer| writer.interval() * writer.connections);
     let has_session = index.is_multiple_of(2) && writer.is_none_or(|it| it.depth <= SESSION_WINDOW);
     Box::new(NativeClient {
         index,
@@ -105,6 +108,7 @@ pub(super) fn create_source(
         machine_name: scenario.machine_name,
         shared: SharedDispatcher::new(scenario, SocketOwner::Load(index), &mut rng),
         arrivals: Arrivals::new(interval, rng),
+        thinks_until: None,
         session: if has_session { SessionState::Closed } else { SessionState::Unused },
         session_name: format!("load {index}").into_bytes(),
         last_seq: 0,
@@ -115,7 +119,9 @@ pub(super) fn create_source(
 
 impl LoadSource for NativeClient {
     fn run(&mut self, context: &mut LoadContext<'_>) -> Option<u64> {
+        self.thinks_until.take_if(|until| *until <= context.now);
         while self.is_active(context.level)
+            && self.thinks_until.is_none()
             && self.arrivals.take_due(context.now)
             && self.send_next(context)
         {}
@@ -126,11 +132,14 @@ impl LoadSource for NativeClient {
                 has_new_request |= self.continue_setup(result, context.now);
             } else {
                 self.finish_write(tag, &result, context);
+                self.thinks_until =
+                    self.writer.and_then(|it| self.arrivals.think(&it, context.now));
             }
             has_new_request |= self.arrivals.deadline().is_none();
         }
         let deadlines = [
             has_new_request.then_some(context.now),
+            self.thinks_until,
             self.arrivals.deadline().filter(|_| self.is_active(context.level)),
             self.shared.dispatcher.next_deadline().map(Time::as_nanos),
         ];
@@ -142,8 +151,8 @@ impl NativeClient {
     fn is_active(&self, level: LoadLevel) -> bool {
         match level {
             LoadLevel::Calm => self.writer.is_none() || self.session == SessionState::Closed,
-            LoadLevel::Overloaded => true,
             LoadLevel::Stopped => false,
+            _ => self.writer.is_none_or(|writer| level.includes(&writer)),
         }
     }
 

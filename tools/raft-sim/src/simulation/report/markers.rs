@@ -33,6 +33,8 @@ const MARKERS: &[Marker] = &[
     ("world", "guards with a silent follower", "passes locks on while a follower is silent"),
     ("world", "flows compared", "keeps up with the best fixed window"),
     ("world", "flows skipped", "has no fixed window that keeps the guarantees"),
+    ("world", "groups compared", "loses nothing by gathering commit groups"),
+    ("world", "groups gained", "gains by gathering commit groups"),
     ("world", "overloaded link", "copes with an overloaded link"),
     ("world", "overloaded disk", "copes with an overloaded disk"),
     ("world", "overloaded state machine", "copes with an overloaded state machine"),

@@ -4,7 +4,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use super::{Fault, Route, SLOW_MACHINE_NAME, Scenario, ScenarioOverrides, WriterPlan};
+use super::{Fault, Pace, Route, SLOW_MACHINE_NAME, Scenario, ScenarioOverrides, WriterPlan};
 use crate::simulation::random::Random;
 
 /// The range of the bottleneck's capacity, in bytes a second.
@@ -15,6 +15,14 @@ const MAX_WRITE_RATE: u64 = 2500;
 
 /// From this capacity on, a gate's batch takes under 200 ms, as the guarantees require.
 const MIN_GATE_CAPACITY: u64 = 1_500_000;
+
+/// A flood's rejections take about a twentieth of the leader's link.
+const LINK_BYTES_PER_FLOOD_WRITE: u64 = 500;
+const MAX_FLOOD_RATE: u64 = 8000;
+
+const MAX_LARGE_BYTES: u64 = 900 << 10;
+
+const SECOND: u64 = 1_000_000_000;
 
 /// The speed of everything that a write passes.
 #[derive(Clone, Copy, Debug)]
@@ -38,6 +46,12 @@ pub(crate) struct FlowPlan {
     pub(crate) writers: Vec<WriterPlan>,
     /// The bytes and entries of the write window, if it isn't the adaptive one.
     pub(crate) fixed_window: Option<(u64, u64)>,
+    /// Whether the nodes and gates gather commit groups.
+    pub(crate) gathers: bool,
+    /// The time between the writes of a client whose timeout is too short, if there is one.
+    pub(crate) flood_interval: Option<u64>,
+    /// The size of one writer's occasional large writes, which must all succeed.
+    pub(crate) large_bytes: Option<u64>,
 }
 
 impl Conditions {
@@ -63,12 +77,30 @@ impl Conditions {
         self.link_rate.min(self.disk_rate)
     }
 
+    /// How long a small write takes on an idle cluster.
+    pub(crate) fn commit_time(&self) -> Duration {
+        self.sync_time + 2 * self.round_trip + self.entry_time.unwrap_or_default()
+    }
+
     fn longest_sync(&self) -> Duration {
         self.sync_time.max(self.slow_syncs.1)
     }
 }
 
 impl FlowPlan {
+    pub(super) const fn new(conditions: Conditions, writers: Vec<WriterPlan>) -> FlowPlan {
+        let (earlier, fixed_window, flood_interval, large_bytes) = (None, None, None, None);
+        FlowPlan {
+            conditions,
+            earlier,
+            writers,
+            fixed_window,
+            gathers: true,
+            flood_interval,
+            large_bytes,
+        }
+    }
+
     fn generate(seed: u64) -> FlowPlan {
         let mut rng = Random::stream(seed, "flow plan");
         let has_custom_machine = rng.permille(150);
@@ -76,7 +108,34 @@ impl FlowPlan {
         let earlier = rng.permille(300).then(|| Conditions::generate(&mut rng, has_custom_machine));
         let count = rng.between(1, 3);
         let writers = (0..count).map(|_| generate_writer(&mut rng, &conditions)).collect();
-        FlowPlan { conditions, earlier, writers, fixed_window: None }
+        let mut plan = FlowPlan { earlier, ..FlowPlan::new(conditions, writers) };
+        match rng.below(8) {
+            _ if has_custom_machine => {}
+            0 => plan.add_flood(),
+            1 => plan.add_large_writes_to_a_crowd(&mut rng),
+            _ => {}
+        }
+        plan
+    }
+
+    fn add_flood(&mut self) {
+        let rate = (self.conditions.link_rate / LINK_BYTES_PER_FLOOD_WRITE).min(MAX_FLOOD_RATE);
+        self.flood_interval = Some(SECOND / rate);
+    }
+
+    /// Replaces the writers with many connections, which together have two seconds' worth of small
+    /// writes in flight, and one that sends a large write every few seconds.
+    fn add_large_writes_to_a_crowd(&mut self, rng: &mut Random) {
+        let capacity = self.conditions.capacity();
+        let bytes = rng.log_uniform(capacity / 500, capacity / 200);
+        let connections = rng.between(64, 256);
+        let depth = (2 * capacity / bytes).div_ceil(connections);
+        let large_bytes = (capacity / rng.between(6, 12)).min(MAX_LARGE_BYTES);
+        self.writers = vec![
+            WriterPlan::new(Route::Direct, bytes, connections, depth, 0),
+            WriterPlan::new(Route::Direct, large_bytes, 1, 1, 3 * SECOND),
+        ];
+        self.large_bytes = Some(large_bytes);
     }
 }
 
@@ -95,15 +154,21 @@ fn generate_writer(rng: &mut Random, conditions: &Conditions) -> WriterPlan {
     let in_flight = (capacity * rng.log_uniform(100, 3000) / 1000 / bytes).max(1);
     let connections = rng.log_uniform(1, in_flight.min(32));
     let depth = if connections > 16 && rng.flip_coin() { 1 } else { in_flight / connections };
-    WriterPlan { route, bytes, connections, depth, interval: 0 }
+    WriterPlan::new(route, bytes, connections, depth, 0)
 }
 
 impl Scenario {
+    pub(crate) fn gathers_writes(&self) -> bool {
+        self.flows.as_ref().is_none_or(|plan| plan.gathers)
+    }
+
     pub(super) fn with_flows(self, overrides: &ScenarioOverrides) -> Scenario {
-        if !self.has_fault(Fault::Flows) {
-            return self;
-        }
-        let (plan, scenario) = (FlowPlan::generate(self.seed), self.with_default_settings());
+        let plan = match self.faults[..] {
+            [Fault::Flows] => FlowPlan::generate(self.seed),
+            [Fault::Groups] => FlowPlan::generate_for_groups(self.seed),
+            _ => return self,
+        };
+        let scenario = self.with_default_settings();
         let phases = plan.earlier.iter().chain([&plan.conditions]);
         let longest_sync = phases.map(Conditions::longest_sync).max().unwrap_or_default();
         // An election needs several syncs, so an operator would raise the timeout.
@@ -134,10 +199,15 @@ impl fmt::Display for FlowPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.earlier.map_or(Ok(()), |earlier| write!(f, "{earlier}, and then "))?;
         write!(f, "{}", self.conditions)?;
-        self.writers.iter().try_for_each(
-            |WriterPlan { route, bytes, connections, depth, .. }| {
-                write!(f, "; {connections} x {depth} {route:?} writes of {bytes} bytes")
-            },
-        )
+        for WriterPlan { route, bytes, connections, depth, pace, is_earlier } in &self.writers {
+            let when = if *is_earlier { "earlier, " } else { "" };
+            write!(f, "; {when}{connections} x {depth} {route:?} writes of {bytes} bytes")?;
+            match *pace {
+                Pace::Interval(0) | Pace::Thinking(0) => {}
+                Pace::Interval(time) => write!(f, " every {:.1?}", Duration::from_nanos(time))?,
+                Pace::Thinking(time) => write!(f, " after {:.1?}", Duration::from_nanos(time))?,
+            }
+        }
+        self.flood_interval.map_or(Ok(()), |time| write!(f, "; a flood of {}/s", SECOND / time))
     }
 }

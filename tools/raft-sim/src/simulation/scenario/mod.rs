@@ -6,6 +6,7 @@
 //! probability `n / 1000`.
 
 mod flows;
+mod groups;
 mod overload;
 mod sampling;
 
@@ -17,7 +18,7 @@ use raft_state::kv::FEATURE_LEVEL;
 
 pub(crate) use self::flows::{Conditions, FlowPlan};
 pub(crate) use self::overload::{
-    Bottleneck, GATE_BATCH_BYTES, OverloadPlan, Route, SLOW_MACHINE_NAME, WriterPlan,
+    Bottleneck, GATE_BATCH_BYTES, OverloadPlan, Pace, Route, SLOW_MACHINE_NAME, WriterPlan,
 };
 pub(crate) use self::sampling::generate_network_conditions;
 use self::sampling::{
@@ -133,6 +134,9 @@ pub enum Fault {
     /// Clients saturate a healthy cluster with random links, disks and writes. Its throughput is
     /// compared with what fixed write windows achieve. Excludes all other faults and clients.
     Flows,
+    /// Random loads run on a healthy cluster with random hardware, with and without gathering
+    /// commit groups. Excludes all other faults and clients.
+    Groups,
 }
 
 /// The faults that a calm scenario (see `is_calm`) may have. It always has the first two, so that
@@ -174,7 +178,7 @@ impl Fault {
             Fault::Upgrades => 200,
             Fault::Drills | Fault::Archives | Fault::Overloads | Fault::Guards => 40,
             // Such a seed consists of several long runs.
-            Fault::Flows => 10,
+            Fault::Flows | Fault::Groups => 10,
             Fault::Accidents | Fault::Copies => 60,
             Fault::Gates => 250,
             Fault::Etcd | Fault::Priorities | Fault::SlowReplays => 300,

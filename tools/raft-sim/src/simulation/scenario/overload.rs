@@ -44,9 +44,41 @@ pub(crate) struct WriterPlan {
     pub(crate) connections: u64,
     /// How many writes each connection may have in flight.
     pub(crate) depth: u64,
+    pub(crate) pace: Pace,
+    /// Whether the clients send only before the load changes, instead of after.
+    pub(crate) is_earlier: bool,
+}
+
+/// When clients send, in nanoseconds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Pace {
     /// The mean time between two writes of all connections together. With zero, they send whenever
     /// they may.
-    pub(crate) interval: u64,
+    Interval(u64),
+    /// The mean time between a response and the connection's next write.
+    Thinking(u64),
+}
+
+impl WriterPlan {
+    pub(crate) const fn new(
+        route: Route,
+        bytes: u64,
+        connections: u64,
+        depth: u64,
+        interval: u64,
+    ) -> WriterPlan {
+        let pace = Pace::Interval(interval);
+        WriterPlan { route, bytes, connections, depth, pace, is_earlier: false }
+    }
+
+    pub(crate) const fn interval(&self) -> u64 {
+        if let Pace::Interval(interval) = self.pace { interval } else { 0 }
+    }
+
+    /// Draws the time between a response and the next write.
+    pub(crate) const fn think_time(&self, rng: &mut Random) -> u64 {
+        if let Pace::Thinking(mean @ 1..) = self.pace { rng.below(2 * mean) } else { 0 }
+    }
 }
 
 #[derive(Clone, Copy, Debug)]

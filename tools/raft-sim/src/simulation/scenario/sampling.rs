@@ -35,8 +35,14 @@ pub(super) fn choose_faults(
         return (vec![Fault::Drills], false);
     }
     let uses_defaults = overrides.keeps_cluster_defaults();
-    let exclusive_faults =
-        [Fault::Accidents, Fault::Archives, Fault::Copies, Fault::Guards, Fault::Flows];
+    let exclusive_faults = [
+        Fault::Accidents,
+        Fault::Archives,
+        Fault::Copies,
+        Fault::Guards,
+        Fault::Flows,
+        Fault::Groups,
+    ];
     for fault in exclusive_faults {
         let is_requested = overrides.faults.as_deref() == Some(&[fault]);
         if uses_defaults && (is_requested || is_selected(&fault) && is_allowed(&fault)) {
