@@ -173,13 +173,28 @@ impl Batch {
 
     /// Copies the entries into a new buffer of exactly their size.
     pub fn deep_copy(&self) -> Batch {
-        let buffer = Bytes::copy_from_slice(self.as_bytes());
-        let start = self.start_offset(self.range.start) as u32;
-        let metadata = self
-            .metadata()
-            .iter()
-            .map(|meta| EntryMeta { end_offset: meta.end_offset - start, ..*meta });
-        Batch { buffer, metadata: metadata.collect(), range: 0..self.len() }
+        Batch::concat(std::slice::from_ref(self))
+    }
+
+    /// Like [`Batch::deep_copy`], for several batches.
+    ///
+    /// # Panics
+    ///
+    /// If there are none, or one doesn't follow the one before it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn concat(batches: &[Batch]) -> Batch {
+        let follows = |pair: &[Batch]| is_consecutive(pair[0].last(), pair[1].first());
+        assert!(!batches.is_empty() && batches.windows(2).all(follows), "{batches:?}");
+        let mut buffer = Vec::with_capacity(batches.iter().map(Batch::bytes_len).sum());
+        let mut metadata = Vec::with_capacity(batches.iter().map(Batch::len).sum());
+        for batch in batches {
+            let (old, new) = (batch.start_offset(batch.range.start) as u32, buffer.len() as u32);
+            let moved = |it: &EntryMeta| EntryMeta { end_offset: it.end_offset - old + new, ..*it };
+            metadata.extend(batch.metadata().iter().map(moved));
+            buffer.extend_from_slice(batch.as_bytes());
+        }
+        Batch { buffer: buffer.into(), range: 0..metadata.len(), metadata: metadata.into() }
     }
 
     /// The entries, in order.

@@ -34,6 +34,8 @@ pub struct Gatherer {
     /// The most writes that were outstanding since the last group started.
     expected: u64,
     started_at: Time,
+    /// Whether the last group started behind another, and so had to wait for its sync.
+    was_queued: bool,
     /// When the last write in flight was answered.
     answered_at: Time,
     last_arrival_at: Time,
@@ -81,7 +83,8 @@ impl Gatherer {
         if self.pause > 0 || self.waiting == self.expected {
             return Some(Time::ZERO);
         }
-        let latest = self.started_at + self.sync_time + self.flush_time;
+        let sync_count = 1 + u32::from(self.was_queued);
+        let latest = self.started_at + sync_count * self.sync_time + self.flush_time;
         if self.in_flight > 0 {
             return Some(latest);
         }
@@ -99,6 +102,7 @@ impl Gatherer {
             self.in_flight == 0 && self.expected - self.waiting <= self.expected / MISSING_DIVISOR;
         if self.pause == 0 && self.expected > 1 {
             (self.pause, self.next_pause) = match is_complete {
+                true if self.was_queued => (0, self.next_pause),
                 true => (0, self.next_pause / 2),
                 false => (self.next_pause, MAX_PAUSE.min(4 * self.next_pause + 2)),
             };
@@ -108,6 +112,7 @@ impl Gatherer {
 
     /// Starts the next group for another reason.
     pub const fn start_group(&mut self, now: Time) {
+        self.was_queued = self.in_flight > 0;
         (self.in_flight, self.waiting) = (self.in_flight + self.waiting, 0);
         (self.expected, self.started_at) = (self.in_flight, now);
     }

@@ -92,6 +92,16 @@ impl EntryCache {
             .filter_map(move |batch| batch.slice(range.first, range.last))
     }
 
+    /// Copies the entries in `range` into one batch, if they are in several and within `max_bytes`.
+    pub(super) fn join(&self, range: IndexRange, max_bytes: usize) -> Option<Batch> {
+        let (mut count, mut bytes) = (0, 0);
+        let is_small = self.slices(range).all(|slice| {
+            (count, bytes) = (count + 1, bytes + slice.bytes_len());
+            bytes <= max_bytes
+        });
+        (is_small && count > 1).then(|| Batch::concat(&Vec::from_iter(self.slices(range))))
+    }
+
     fn push(&mut self, batch: Batch) {
         self.bytes += batch.bytes_len();
         self.batches.push_back(batch);
@@ -132,6 +142,21 @@ mod tests {
         let summarize =
             |batch: Batch| (batch.first().index.0, batch.last().index.0, batch.last().term.0);
         cache.slices(range).map(summarize).collect()
+    }
+
+    #[test]
+    fn small_batches_are_joined() {
+        let mut cache = EntryCache::default();
+        cache.truncate_and_append(Index(0), batch(1, 1..=3));
+        cache.truncate_and_append(Index(3), batch(1, 4..=6));
+        let range = |first, last| IndexRange { first: Index(first), last: Index(last) };
+        let (joined, expected) = (cache.join(range(2, 5), 1000).unwrap(), batch(1, 2..=5));
+        assert_eq!(
+            (joined.as_bytes(), joined.metadata()),
+            (expected.as_bytes(), expected.metadata())
+        );
+        assert!(cache.join(range(2, 5), expected.bytes_len() - 1).is_none());
+        assert!(cache.join(range(1, 3), 1000).is_none());
     }
 
     #[test]

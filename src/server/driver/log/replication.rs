@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::BytesMut;
 use raft_consensus::Input;
 use raft_model::{Batch, Index, IndexRange, LogId, Member, Term};
-use raft_wire::{encode_append_header, split_append};
+use raft_wire::{MAX_BULK_FRAME_BYTES, encode_append_header, split_append};
 
 use super::Log;
 use crate::driver::consensus::RaftHandle;
@@ -51,8 +51,10 @@ impl Log {
             // probes the member's log.
             return;
         }
+        // A follower would sync the first frames of a commit group without the others.
+        let first_batch = disk_batch.or_else(|| self.cache.join(range, MAX_BULK_FRAME_BYTES));
         let mut last_sent = prev_log_id;
-        for slice in disk_batch.into_iter().chain(self.cache.slices(range)) {
+        for slice in first_batch.into_iter().chain(self.cache.slices(range)) {
             let Some(slice) = slice.slice(last_sent.index.next(), range.last) else { continue };
             assert!(
                 slice.first().index == last_sent.index.next(),

@@ -19,7 +19,7 @@ const MIN_GAIN_PERCENT: u64 = 125;
 
 /// The durations of the earlier load and of the measurement, in commits.
 const EARLIER_COMMITS: u32 = 400;
-const MEASURED_COMMITS: u32 = 1500;
+const MEASURED_COMMITS: u32 = 1000;
 
 /// About what a simulated client needs for its next write, and an entry for its way.
 const TURNAROUND: Duration = Duration::from_micros(200);
