@@ -47,11 +47,6 @@ impl Load {
         Load { bytes: scale(self.bytes), entries: scale(self.entries) }
     }
 
-    /// How much of `whole` this load is, by the measure in which it is more.
-    pub(super) fn fraction_of(self, whole: Load) -> f64 {
-        (self.bytes as f64 / whole.bytes as f64).max(self.entries as f64 / whole.entries as f64)
-    }
-
     fn combine(self, other: Load, operation: fn(u64, u64) -> u64) -> Load {
         Load {
             bytes: operation(self.bytes, other.bytes),

@@ -216,9 +216,7 @@ impl FlowControl {
             applied: replica.applied_index(),
         };
         self.window.is_transferring = consensus.raft().is_transferring();
-        if let Some(sample) =
-            self.window.on_progress(consensus.now(), progress, self.queue.len() > 0)
-        {
+        if let Some(sample) = self.window.on_progress(consensus.now(), progress) {
             self.monitor.on_applied(consensus, &sample);
         }
     }
@@ -340,7 +338,6 @@ impl FlowControl {
             }
         }
         self.monitor.rejected_writes += 1;
-        self.window.on_rejection();
         error
     }
 
@@ -371,7 +368,7 @@ impl FlowControl {
     /// place in the executor's job, or most of a narrow window.
     pub(crate) fn next_small(&self, lane: Lane) -> Option<(Lane, &WaitingWrite)> {
         let is_small = |write: &WaitingWrite| write.command.len() <= MAX_HEADROOM_WRITE_BYTES;
-        let may_pass = lane == Lane::Direct && !self.window.is_narrow();
+        let may_pass = lane == Lane::Direct && !self.window.is_transferring;
         let count = if may_pass { HEADROOM_SEARCH_FLOWS } else { 1 };
         let mut flows = self.queue.flows_in_order(lane).take(count);
         flows.find(|writes| writes.len() == 1 && is_small(&writes[0])).map(|it| (lane, &it[0]))
@@ -442,7 +439,6 @@ impl FlowControl {
         }
         if self.queue.len() == 0 {
             self.earliest_expiry = None;
-            self.window.on_nothing_waiting();
             if self.window.is_empty() && executing_for.is_none() {
                 self.monitor.relax(consensus, now);
             }

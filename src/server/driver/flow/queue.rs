@@ -4,6 +4,9 @@
 //! has a *tag*: the virtual time at which it would finish if all flows shared the log equally. The
 //! lowest tag goes next. So a small write passes the large writes of other clients, however many
 //! of them wait.
+//!
+//! Beside hundreds of flows, a large write's equal share would come after its deadline. So a part of
+//! the log is for the flow that has waited longest for its turn.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -42,6 +45,10 @@ const COMMAND_COST: u64 = 256;
 /// How far a flow may run ahead of the virtual time, which flows in a blocked lane hold back. A new
 /// flow has the log to itself for this cost.
 const MAX_LEAD: u64 = 1 << 20;
+
+/// The flow that has waited longest goes first once others have been served this multiple of its
+/// next write's cost.
+const COST_PER_PROMOTION: u64 = 3;
 
 /// Where a write goes when it leaves the queue. A busy executor doesn't hold up direct writes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -99,6 +106,8 @@ struct Flow {
     bytes: usize,
     /// The tag of the first write.
     tag: u64,
+    /// The `served_cost` when the first write became the first.
+    waits_since: u64,
     backlog: Option<SocketBacklog>,
 }
 
@@ -126,6 +135,11 @@ pub(super) struct FairQueue {
     tags: [BTreeSet<(u64, ClientId)>; 2],
     /// The cost that each flow would have been served so far if it had always been waiting.
     virtual_time: u64,
+    /// The cost of all writes that have been served.
+    served_cost: u64,
+    /// The `served_cost` when a flow last went first for its waiting time, and when the next may.
+    promoted_at: u64,
+    next_promotion_at: u64,
     bytes: usize,
     len: usize,
 }
@@ -208,7 +222,7 @@ impl FairQueue {
         let first = writes.peek()?;
         let flow = self.flows.entry((first.waiter.client, lane)).or_default();
         if flow.writes.is_empty() {
-            flow.tag = self.virtual_time + first.cost();
+            (flow.tag, flow.waits_since) = (self.virtual_time + first.cost(), self.served_cost);
             self.tags[lane as usize].insert((flow.tag, first.waiter.client));
         }
         let mut earliest_expiry = None;
@@ -284,6 +298,7 @@ impl FairQueue {
     /// tag didn't include, and delays its next turn.
     fn record_served(&mut self, client: ClientId, lane: Lane, bytes: usize, cost: u64, debt: u64) {
         let flow_count = self.flows.len() as u64;
+        self.served_cost += cost;
         let flow = self.flows.get_mut(&(client, lane)).expect("the flow was just served");
         flow.bytes -= bytes;
         self.bytes -= bytes;
@@ -291,7 +306,7 @@ impl FairQueue {
         if let Some(next) = flow.writes.front() {
             // The time hardly advances while many flows wait, so a flow continues from its own tag.
             let start = flow.tag.clamp(self.virtual_time, self.virtual_time + MAX_LEAD);
-            flow.tag = start + debt + next.cost();
+            (flow.tag, flow.waits_since) = (start + debt + next.cost(), self.served_cost);
             self.tags[lane as usize].insert((flow.tag, client));
         } else {
             self.flows.remove(&(client, lane));
@@ -299,8 +314,30 @@ impl FairQueue {
         // Flows that have left would make the time run ahead, and a new small write would then go
         // last. So a write of half the next one's cost always passes it.
         let advanced = self.virtual_time + cost.div_ceil(flow_count);
-        let limit = self.first([lane]).map_or(advanced, |(tag, _, next)| tag - next.cost() / 2);
+        let limit = self
+            .first([lane])
+            .map_or(advanced, |(tag, _, next)| tag.saturating_sub(next.cost() / 2));
         self.virtual_time = advanced.min(limit).max(self.virtual_time);
+        if self.served_cost >= self.next_promotion_at {
+            self.promote_longest_waiting(lane);
+        }
+    }
+
+    fn promote_longest_waiting(&mut self, lane: Lane) {
+        // The search costs no more than the turns before the next one.
+        self.next_promotion_at = self.served_cost + COMMAND_COST * self.flows.len() as u64;
+        let flows = self.flows.iter_mut().filter(|((_, other), _)| *other == lane);
+        let Some((&(client, _), flow)) = flows.min_by_key(|(_, flow)| flow.waits_since) else {
+            return;
+        };
+        let waited = self.served_cost - flow.waits_since.max(self.promoted_at);
+        if waited >= COST_PER_PROMOTION * flow.writes[0].cost() {
+            self.tags[lane as usize].remove(&(flow.tag, client));
+            // New small writes still pass it.
+            flow.tag = flow.tag.min(self.virtual_time + 2 * COMMAND_COST);
+            self.tags[lane as usize].insert((flow.tag, client));
+            self.promoted_at = self.served_cost;
+        }
     }
 
     /// Takes the first write of a flow for which `is_unwanted` holds, and all writes behind it.
@@ -368,6 +405,22 @@ mod tests {
             push(&mut queue, 1000, 100);
             assert_eq!([pop(&mut queue).0, pop(&mut queue).0], [1000, client]);
         }
+    }
+
+    #[test]
+    fn large_writes_get_their_turns_beside_many_busy_clients() {
+        let mut queue = FairQueue::default();
+        (0..256).for_each(|client| (0..4).for_each(|_| push(&mut queue, client, 1000)));
+        push(&mut queue, 1000, 1 << 20);
+        push(&mut queue, 1001, 1 << 19);
+        let mut served_counts = Vec::new();
+        for count in 0..5000 {
+            match pop(&mut queue) {
+                (1000.., _) => served_counts.push(count),
+                (client, bytes) => push(&mut queue, client, bytes),
+            }
+        }
+        assert!(served_counts.len() == 2 && served_counts[0] > 1000, "{served_counts:?}");
     }
 
     #[test]

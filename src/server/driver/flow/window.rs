@@ -1,8 +1,5 @@
 //! The *window*: how much of the clients' writes may be in the log without being applied. It
 //! follows those writes through the log, and tells the [`Sizer`] what it sees.
-//!
-//! Under sustained load the log is never empty. So now and then a *probe* lets it drain, to measure
-//! the base latency.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -10,7 +7,7 @@ use std::time::Duration;
 use raft_model::{Index, Time};
 
 use super::Load;
-use super::sizing::{Delivery, LONG_PERIOD, MAX_TARGET_FOR_BASE, QUEUEING_DELAY, Sizer};
+use super::sizing::{Delivery, PERIOD, QUEUEING_DELAY, Sizer};
 
 /// A group ends at this fraction of the window, so that the window opens gradually.
 const GROUPS_PER_WINDOW: u64 = 8;
@@ -18,11 +15,7 @@ const GROUPS_PER_WINDOW: u64 = 8;
 /// The headroom is this fraction of the window.
 const HEADROOM_DIVISOR: u64 = 4;
 
-/// A probe narrows the window and the headroom to this fraction of the window.
-const PROBE_DIVISOR: u64 = 32;
-
-/// The window narrows to this fraction while a transfer's target has to catch up, and while a flood
-/// of rejections leaves little of the link to the entries.
+/// The window narrows to this fraction while a transfer's target has to catch up.
 const NARROW_DIVISOR: u64 = 4;
 
 /// A narrow window would still keep a slow state machine busy, and a transfer's target, which is no
@@ -31,13 +24,6 @@ const REST_PER_APPLY_TIME: u32 = 3;
 
 /// A rest holds up small writes too, which should take less than a second.
 const MAX_REST: Duration = Duration::from_millis(400);
-
-/// The size of a rejection, and the time in which its effect on the window halves.
-const REJECTION_BYTES: u64 = 48;
-const REJECTION_HALF_LIFE: Duration = Duration::from_millis(250);
-
-/// Probes are this many target latencies apart. Each leaves the log idle for less than one.
-const PROBE_PERIOD: u32 = 20;
 
 /// The log takes nothing while its oldest write is this much later than the target.
 const STALL_TIME: Duration = Duration::from_millis(600);
@@ -70,12 +56,6 @@ struct WriteGroup {
     size_in_headroom: Load,
     /// The unapplied load up to the group's last write, when that was appended.
     backlog: Load,
-    /// The window's `applied_total` when the group was appended.
-    applied_before: Load,
-    /// The `applied_before` of the oldest group in the backlog, and when that was appended.
-    backlog_start: (Load, Time),
-    /// Whether the group found the log drained by a probe.
-    ends_probe: bool,
     /// When the oldest write arrived.
     received_at: Time,
     stages: StageTimes,
@@ -106,23 +86,19 @@ pub(super) struct LatencySample {
 #[derive(Debug)]
 pub(super) struct Window {
     sizer: Sizer,
-    /// When the sizer's current period began.
+    /// When the sizer's current period and round began.
     period_start: Time,
+    round_start: Time,
     /// Replaces the sizer's limit, for the simulator's comparisons.
     pub(super) fixed_limit: Option<Load>,
     in_flight: Load,
     /// The part of `in_flight` that counts towards the headroom.
     in_headroom: Load,
-    applied_total: Load,
     groups: VecDeque<WriteGroup>,
     progress: LogProgress,
-    is_probing: bool,
     pub(super) is_transferring: bool,
     /// When the current rest ends.
     pub(super) rest_end: Option<Time>,
-    /// The size of the recent rejections, and when that was last halved.
-    rejections: (u64, Time),
-    next_probe_at: Time,
     is_stalled: bool,
     pub(super) latest_latency: Duration,
     last_applied_at: Time,
@@ -133,17 +109,14 @@ impl Window {
         Window {
             sizer: Sizer::new(has_custom_machine),
             period_start: Time::ZERO,
+            round_start: Time::ZERO,
             fixed_limit: None,
             in_flight: Load::default(),
             in_headroom: Load::default(),
-            applied_total: Load::default(),
             groups: VecDeque::new(),
             progress: LogProgress::default(),
-            is_probing: false,
             is_transferring: false,
             rest_end: None,
-            rejections: (0, Time::ZERO),
-            next_probe_at: Time::ZERO,
             is_stalled: false,
             latest_latency: Duration::ZERO,
             last_applied_at: Time::ZERO,
@@ -155,12 +128,7 @@ impl Window {
         self.groups.clear();
         self.latest_latency = Duration::ZERO;
         (self.in_flight, self.in_headroom) = Default::default();
-        (self.is_probing, self.is_stalled, self.rest_end) = (false, false, None);
-    }
-
-    /// Skips the pending probe, which would only delay the next burst.
-    pub(super) const fn on_nothing_waiting(&mut self) {
-        self.is_probing = false;
+        (self.is_stalled, self.rest_end) = (false, None);
     }
 
     pub(super) const fn is_stalled(&self) -> bool {
@@ -187,31 +155,16 @@ impl Window {
     pub(super) fn capacity(&self, quota: Quota) -> Load {
         match quota {
             _ if self.is_stalled || self.rest_end.is_some() => Load::default(),
-            _ if self.is_probing => self.limit().part(PROBE_DIVISOR),
-            Quota::Window if self.is_narrow() => self.limit().part(NARROW_DIVISOR),
+            Quota::Window if self.is_transferring => self.limit().part(NARROW_DIVISOR),
             Quota::Window => self.limit(),
             Quota::Headroom => self.limit().part(HEADROOM_DIVISOR),
         }
-    }
-
-    pub(super) const fn on_rejection(&mut self) {
-        self.rejections.0 += REJECTION_BYTES;
-    }
-
-    pub(super) fn is_narrow(&self) -> bool {
-        self.is_transferring || self.is_flooded()
-    }
-
-    fn is_flooded(&self) -> bool {
-        self.rejections.0 > self.limit().bytes / 2
     }
 
     /// The part of the capacity that is unused.
     #[inline]
     pub(super) fn room(&self, quota: Quota) -> Load {
         self.capacity(quota).saturating_sub(match quota {
-            // Small writes could fill all of such a narrow window, and the probe would never end.
-            Quota::Window if self.is_probing => self.in_flight.saturating_sub(self.in_headroom),
             Quota::Window => self.in_flight,
             Quota::Headroom => self.in_headroom,
         })
@@ -225,8 +178,7 @@ impl Window {
     pub(super) fn expected_latency(&self, now: Time) -> Duration {
         let Some(oldest) = self.groups.front() else { return Duration::ZERO };
         let latency = self.latest_latency.max(now.since(oldest.stages.appended_at));
-        // A flood delays the entries, and must not make yet more writes expire at once.
-        latency.min(if self.is_flooded() { QUEUEING_DELAY } else { self.sizer.max_usual_latency() })
+        latency.min(self.sizer.max_usual_latency())
     }
 
     /// Records that writes were appended, up to `last_index`.
@@ -242,7 +194,6 @@ impl Window {
         if self.groups.is_empty() && now.since(self.last_applied_at) > QUEUEING_DELAY {
             self.latest_latency = Duration::ZERO;
         }
-        let ends_probe = self.is_probing && Load::default().is_below(self.room(Quota::Window));
         self.in_flight = self.in_flight.saturating_add(size);
         self.in_headroom = self.in_headroom.saturating_add(size_in_headroom);
         let (backlog, max_size) = (self.in_flight, self.limit().part(GROUPS_PER_WINDOW));
@@ -257,15 +208,11 @@ impl Window {
             (group.last_index, group.backlog) = (last_index, backlog);
             return;
         }
-        let oldest = self.groups.front().map(|it| (it.applied_before, it.stages.appended_at));
         self.groups.push_back(WriteGroup {
             last_index,
             size,
             size_in_headroom,
             backlog,
-            applied_before: self.applied_total,
-            backlog_start: oldest.unwrap_or((self.applied_total, now)),
-            ends_probe,
             received_at,
             stages: StageTimes { appended_at: now, durable_at: None, committed_at: None },
         });
@@ -276,25 +223,20 @@ impl Window {
         &mut self,
         now: Time,
         progress: LogProgress,
-        has_waiting_writes: bool,
     ) -> Option<LatencySample> {
         let previous = std::mem::replace(&mut self.progress, progress);
         self.groups_between(previous.durable, progress.durable)
             .for_each(|group| group.stages.durable_at = Some(now));
         self.groups_between(previous.committed, progress.committed)
             .for_each(|group| group.stages.committed_at = Some(now));
-        if self.sizer.end_period_after(now.since(self.period_start)) {
+        if now.since(self.period_start) >= PERIOD {
+            self.sizer.end_period();
             self.period_start = now;
-        }
-        if now.since(self.rejections.1) >= REJECTION_HALF_LIFE {
-            self.rejections = (self.rejections.0 / 2, now);
         }
         let sample = self.take_applied_groups(now);
         self.rest_end = self.rest_end.filter(|end| self.is_transferring && now < *end);
-        let is_probe_due = now >= self.next_probe_at && self.fixed_limit.is_none();
-        self.is_probing |= is_probe_due && has_waiting_writes && sample.is_some();
         let age = self.groups.front().map(|oldest| now.since(oldest.stages.appended_at));
-        self.is_stalled = age.is_some_and(|age| age > self.sizer.target + STALL_TIME);
+        self.is_stalled = age.is_some_and(|age| age > self.sizer.target() + STALL_TIME);
         sample
     }
 
@@ -309,16 +251,14 @@ impl Window {
 
     fn take_applied_groups(&mut self, now: Time) -> Option<LatencySample> {
         let (final_backlog, applied) = (self.in_flight, self.progress.applied);
-        let previous_applied_at = self.last_applied_at;
         let (mut newest, mut largest, mut received_at) = (None, Load::default(), now);
         while let Some(&group) = self.groups.front().filter(|group| group.last_index <= applied) {
             self.groups.pop_front();
             self.in_flight = self.in_flight.saturating_sub(group.size);
             self.in_headroom = self.in_headroom.saturating_sub(group.size_in_headroom);
-            self.applied_total = self.applied_total.saturating_add(group.size);
-            if group.ends_probe && std::mem::take(&mut self.is_probing) {
-                self.finish_probe(now, &group);
-            }
+            let latency = now.since(group.stages.appended_at);
+            let pause = now.since(self.last_applied_at).min(latency);
+            self.sizer.on_delivery(Delivery { latency, backlog: group.backlog, pause });
             if self.is_transferring {
                 self.extend_rest(now, &group);
             }
@@ -326,26 +266,18 @@ impl Window {
             largest = std::cmp::max_by_key(group.size, largest, |size| size.bytes);
             (newest, self.last_applied_at) = (Some(group), now);
         }
-        let WriteGroup { backlog, backlog_start: (applied_before, since), stages, .. } = newest?;
-        let latency = now.since(stages.appended_at);
-        let progress = (self.applied_total.saturating_sub(applied_before), now.since(since));
-        let pause = now.since(previous_applied_at).min(latency);
-        let write_bytes = largest.bytes / largest.entries;
-        self.sizer.on_delivery(&Delivery {
-            latency,
-            backlog,
-            final_backlog,
-            write_bytes,
-            pause,
-            progress,
-        });
-        self.latest_latency = latency;
+        let WriteGroup { backlog, stages, .. } = newest?;
+        if self.groups.front().is_none_or(|oldest| oldest.stages.appended_at > self.round_start) {
+            self.sizer.end_round();
+            self.round_start = now;
+        }
+        self.latest_latency = now.since(stages.appended_at);
         let all = backlog.max(final_backlog);
         Some(LatencySample {
             received_at,
             stages,
-            write_bytes,
-            base_latency: self.sizer.base_latency(),
+            write_bytes: largest.bytes / largest.entries,
+            base_latency: self.sizer.base_latency,
             is_lone_small_write: all.entries == 1 && all.bytes <= SMALL_WRITE_BYTES,
         })
     }
@@ -355,18 +287,6 @@ impl Window {
         let rest_start = self.rest_end.map_or(now, |end| end.max(now));
         let rest_end = rest_start + REST_PER_APPLY_TIME * now.since(apply_start);
         self.rest_end = Some(rest_end.min(now + MAX_REST));
-    }
-
-    fn finish_probe(&mut self, now: Time, group: &WriteGroup) {
-        let latency = now.since(group.stages.appended_at);
-        let disk_time = group.stages.durable_at.unwrap_or(now).since(group.stages.appended_at);
-        let needs_confirmation = self.sizer.on_base_latency(latency, disk_time, group.backlog);
-        self.next_probe_at = match self.sizer.target {
-            _ if needs_confirmation => now,
-            // Such a target must not long outlive its cause.
-            target if target > MAX_TARGET_FOR_BASE => now + LONG_PERIOD,
-            target => now + target * PROBE_PERIOD,
-        };
     }
 }
 
@@ -402,7 +322,7 @@ mod tests {
                 self.now = self.now + Duration::from_millis(1);
                 let applied = Index(self.applied_at.partition_point(|at| *at <= self.now) as u64);
                 let progress = LogProgress { durable: applied, committed: applied, applied };
-                self.window.on_progress(self.now, progress, true);
+                self.window.on_progress(self.now, progress);
                 while Load::default().is_below(self.window.room(Quota::Window)) {
                     let send_time = Duration::from_micros(WRITE_BYTES * 1000 / self.bytes_per_ms);
                     self.idle_at = self.idle_at.max(self.now) + send_time;
@@ -454,19 +374,6 @@ mod tests {
         }
     }
 
-    #[test]
-    fn flood_of_rejections_narrows_the_window_until_it_is_over() {
-        let mut link = Link::new(10_000, 1);
-        link.run_ms(3000);
-        let is_narrow = |window: &Window| window.capacity(Quota::Window) != window.limit();
-        (0..1000).for_each(|_| link.window.on_rejection());
-        assert!(!is_narrow(&link.window));
-        (0..50_000).for_each(|_| link.window.on_rejection());
-        assert!(is_narrow(&link.window));
-        link.run_ms(1000);
-        assert!(!link.window.is_flooded());
-    }
-
     /// Saturates a state machine for 10 s. Returns for how long it works, and its longest pause.
     fn run_machine_ms(entry_ms: u64, quota: Quota, is_transferring: bool) -> (u64, u64) {
         let mut window = Window::new(true);
@@ -480,7 +387,7 @@ mod tests {
             pause_ms = if has_work { 0 } else { pause_ms + 1 };
             max_pause_ms = max_pause_ms.max(pause_ms);
             let applied = Index(worked_ms / entry_ms);
-            window.on_progress(now, LogProgress { durable: last, committed: last, applied }, true);
+            window.on_progress(now, LogProgress { durable: last, committed: last, applied });
             while Load::default().is_below(window.room(quota)) {
                 last = last.next();
                 window.on_appended(now, last, size, in_headroom, now);
@@ -505,11 +412,7 @@ mod tests {
         let at = |millis| Time::ZERO + Duration::from_millis(millis);
         window.on_appended(at(0), Index(1), size, Load::default(), at(0));
         let applied = Index(1);
-        window.on_progress(
-            at(300),
-            LogProgress { durable: applied, committed: applied, applied },
-            false,
-        );
+        window.on_progress(at(300), LogProgress { durable: applied, committed: applied, applied });
         window.on_appended(at(1000), Index(2), size, Load::default(), at(1000));
         assert_eq!(window.expected_latency(at(1000)), Duration::ZERO);
     }
@@ -519,14 +422,13 @@ mod tests {
         let limit_after = |late_write_bytes| {
             let (mut window, none) = (Window::new(false), Load::default());
             let at = |millis| Time::ZERO + Duration::from_millis(millis);
-            window.sizer.on_base_latency(Duration::from_millis(10), Duration::ZERO, none);
             window.on_appended(at(0), Index(60), Load { bytes: 60_000, entries: 60 }, none, at(0));
             if let Some(bytes) = late_write_bytes {
                 window.on_appended(at(390), Index(61), Load { bytes, entries: 1 }, none, at(390));
             }
             let applied = Index(61);
             let progress = LogProgress { durable: applied, committed: applied, applied };
-            window.on_progress(at(400), progress, true);
+            window.on_progress(at(400), progress);
             window.limit().bytes
         };
         assert!(limit_after(Some(100)) <= limit_after(None) * 11 / 10);
@@ -536,14 +438,13 @@ mod tests {
     fn write_just_before_an_acknowledgement_does_not_widen_the_window() {
         let (mut window, none) = (Window::new(false), Load::default());
         let at = |millis| Time::ZERO + Duration::from_millis(millis);
-        window.sizer.on_base_latency(Duration::from_millis(200), Duration::ZERO, none);
         for (millis, index, bytes) in [(0, 1, 1000), (1, 60, 59_000), (440, 61, 100)] {
             let size = Load { bytes, entries: bytes.div_ceil(1000) };
             window.on_appended(at(millis), Index(index), size, none, at(millis));
         }
         for (millis, applied) in [(441, Index(1)), (450, Index(61))] {
             let progress = LogProgress { durable: applied, committed: applied, applied };
-            window.on_progress(at(millis), progress, true);
+            window.on_progress(at(millis), progress);
         }
         assert!(window.limit().bytes < 80_000, "{:?}", window.limit());
     }
@@ -554,10 +455,10 @@ mod tests {
         link.run_ms(1000);
         let applied = Index(link.applied_at.len() as u64);
         let progress = LogProgress { durable: applied, committed: applied, applied };
-        link.window.on_progress(link.idle_at, progress, false);
+        link.window.on_progress(link.idle_at, progress);
         assert!(link.window.limit().bytes > 1 << 20);
         for periods in 1..=2 {
-            link.window.on_progress(link.idle_at + LONG_PERIOD * periods, progress, false);
+            link.window.on_progress(link.idle_at + PERIOD * periods, progress);
         }
         assert_eq!(link.window.limit(), Window::new(false).limit());
     }
