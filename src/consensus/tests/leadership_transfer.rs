@@ -11,7 +11,7 @@ use crate::{Config, Input, Output, RaftError, RequestToken};
 const STEP: Duration = Duration::from_millis(50);
 
 /// A leader with `lag` entries after its no-op, which node 2 has and node 3 lacks.
-fn leader(lag: u64) -> TestNode {
+pub(super) fn leader(lag: u64) -> TestNode {
     let mut node = TestNode::new(Config::new(member(1)));
     node.handle(Input::Campaign);
     node.receive(2, 0, MessageBody::PreVoteReply { candidate_term: Term(1), granted: true });

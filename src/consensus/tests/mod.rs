@@ -1,6 +1,7 @@
 //! Tests of a single core, whose peers are played by the test.
 
 mod freshness;
+mod held_entries;
 mod leader_reelection;
 mod leadership_transfer;
 mod restored_commit;

@@ -162,6 +162,77 @@ fn mapped_store_caches_only_one_page() {
     assert!((4096..=65_536).contains(&cached), "{cached} bytes are in the cache");
 }
 
+/// One of this thread's counters: `wchar` has the bytes of system calls, and `write_bytes` those that
+/// it has dirtied in the page cache.
+fn io_counter(name: &str) -> usize {
+    let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+    let value = counters.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
+    value.unwrap().parse().unwrap()
+}
+
+/// Maps a file of 16 MiB for reuse. None of it is in the page cache.
+fn map_old_file(path: &Path) -> impl MappedRegion + use<> {
+    std::fs::write(path, vec![1; 16 << 20]).unwrap();
+    let file = RealDisk.open(path, AccessMode::Write).unwrap();
+    file.sync().unwrap();
+    file.drop_cache().unwrap();
+    file.map_for_reuse(16 << 20, true).unwrap()
+}
+
+#[test]
+fn small_stores_dirty_a_page_or_two_after_another_program_has_read_the_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("file");
+    let mut region = map_old_file(&path);
+    std::fs::read(&path).unwrap();
+    let mut append = |number: usize| {
+        let (offset, before) = ((9 << 20) + 1536 * number, io_counter("write_bytes"));
+        region.store_all(offset, [&[7; 1500][..]].into_iter(), true).unwrap();
+        region.sync(offset, 1500).unwrap();
+        io_counter("write_bytes") - before
+    };
+    // Only a store reveals a large folio.
+    append(0);
+    let dirtied = Vec::from_iter((1..50).map(append));
+    assert!(dirtied.iter().all(|bytes| *bytes <= 2 * rustix::param::page_size()), "{dirtied:?}");
+    let bytes = std::fs::read(&path).unwrap();
+    assert_eq!(bytes.iter().filter(|byte| **byte == 7).count(), 50 * 1500);
+}
+
+#[test]
+#[ignore = "needs fincore"]
+fn old_pages_are_read_before_a_store_needs_them() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("file");
+    map_old_file(&path).store_all(5 << 20, [&[7; 100][..]].into_iter(), true).unwrap();
+    // The disk reads them in the background, and `cached_bytes` has started the test's deadline.
+    while cached_bytes(&path) < 128 << 10 {
+        std::thread::yield_now();
+    }
+}
+
+#[test]
+fn small_blocks_in_a_new_segment_are_followed_by_zeros_and_large_ones_are_not() {
+    for (payload_bytes, fill_count) in [(1000, 2), (100_000, 0)] {
+        let dir = tempfile::tempdir().unwrap();
+        let options = OpenOptions { segment_bytes: 16 << 20, maps_all_appends: true, ..options() };
+        let open = || StorageDirectory::open(RealDisk, dir.path(), options.clone(), &mut new_sink);
+        let OpenOutcome::Empty(empty) = open().unwrap() else { panic!() };
+        let mut node = empty.bootstrap(&bootstrap_entry(5)).unwrap();
+        prepare_spares(&mut node.file_worker);
+        append(&mut node.writer, log_id(0, 1), commands(1, 2, 1, 200_000));
+        let last = 2 + 200_000 / payload_bytes as u64 * 3 / 4;
+        let fills = (2..last).filter(|prev| {
+            let (batch, before) = (commands(1, prev + 1, 1, payload_bytes), io_counter("wchar"));
+            append(&mut node.writer, log_id(1, *prev), batch);
+            io_counter("wchar") > before
+        });
+        assert_eq!(fills.count(), fill_count);
+        drop(node);
+        assert_eq!(open_real(dir.path()).initial_state.last, Index(last));
+    }
+}
+
 /// Set for the child process that will get a bus error.
 const CHILD_ENV_VAR: &str = "RAFT_TEST_BUS_ERROR_FILE";
 
@@ -195,19 +266,15 @@ fn sigbus_prints_one_line_and_exits_with_74() {
 
 #[test]
 fn large_block_with_many_parts_bypasses_the_mapping_unless_it_must_not() {
-    let written_by_calls = || -> usize {
-        let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap();
-        counters.lines().find_map(|line| line.strip_prefix("wchar: ")).unwrap().parse().unwrap()
-    };
     for (must_map, expected) in [(false, 30_000), (true, 0)] {
         let dir = tempfile::tempdir().unwrap();
         let file = RealDisk.open(&dir.path().join("segment"), AccessMode::Create).unwrap();
         file.allocate(1 << 16).unwrap();
         let bytes: Vec<u8> = (0..30_000_u32).map(|offset| (offset % 251) as u8).collect();
-        let before = written_by_calls();
+        let before = io_counter("wchar");
         // That is more parts than one system call takes.
         file.map(1 << 16).unwrap().store_all(512, bytes.chunks(11), must_map).unwrap();
-        assert_eq!(written_by_calls() - before, expected);
+        assert_eq!(io_counter("wchar") - before, expected);
         let mut stored = vec![0; bytes.len()];
         file.read_at(512, &mut stored).unwrap();
         assert!(stored == bytes);

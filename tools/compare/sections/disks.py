@@ -29,7 +29,7 @@ SNAPSHOTS_BEFORE_REUSE = 6
 
 NEW = "raft, new"
 REUSED = "raft, reused"
-MAPPING = "raft, reused, `Append = mapping`"
+AUTO = "raft, reused, `Append = auto`"
 BASELINE = "baseline"
 ETCD = "etcd"
 RAFT_RS = "raft-rs"
@@ -53,6 +53,7 @@ UNPIPELINED = "256 B, 64x1"
 PIPELINED = "256 B, 64x32"
 LOADS = {
     "256 B, 1x1": Load(1, 1),
+    "256 B, 2x1": Load(2, 1),
     "256 B, 8x1": Load(8, 1),
     UNPIPELINED: Load(64, 1),
     PIPELINED: Load(64, 32),
@@ -71,7 +72,7 @@ def create_cluster(options: Options, system: str, titles: list[str]) -> Cluster:
         server, *environment = PEERS[RS_THREAD]
         return PeerCluster(options.directory, options.peer(server), environment, options.peer("write-load"))
     build = options.builds()[BASELINE if system == BASELINE else "raft"]
-    overrides = ["Storage.Append=mapping"] if system == MAPPING else []
+    overrides = ["Storage.Append=auto"] if system == AUTO else []
     return (SecuredCluster if LOADS[titles[0]].is_production else RaftCluster)(options.directory, build, overrides)
 
 
@@ -142,7 +143,7 @@ def cost_cell(results: Results, system: str, title: str) -> str:
 
 
 def measure(options: Options) -> Iterator[Table]:
-    systems = [NEW, REUSED, MAPPING, *([BASELINE] if options.baseline else []), RAFT_RS, ETCD]
+    systems = [NEW, REUSED, AUTO, *([BASELINE] if options.baseline else []), RAFT_RS, ETCD]
     results = measure_rounds("disks", systems, options.rounds, partial(measure_round, options))
     rows = []
     for title in LOADS:

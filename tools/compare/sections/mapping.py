@@ -1,4 +1,4 @@
-"""What `Append = mapping` costs on reused segments, if all nodes share the host's disk."""
+"""What the mapping costs on reused segments, if all nodes share the host's disk."""
 
 from collections.abc import Iterator
 from functools import partial
@@ -7,9 +7,9 @@ from options import Options
 from results import Metrics, Table, measure_rounds, ratio
 
 from sections.disks import (
+    AUTO,
     LOAD_GROUPS,
     LOADS,
-    MAPPING,
     REUSED,
     create_cluster,
     measure_loads,
@@ -25,9 +25,9 @@ def measure_round(options: Options, system: str) -> Metrics:
 
 
 def measure(options: Options) -> Iterator[Table]:
-    results = measure_rounds("mapping", [REUSED, MAPPING], options.rounds, partial(measure_round, options))
+    results = measure_rounds("mapping", [AUTO, REUSED], options.rounds, partial(measure_round, options))
     rows = []
     for title in LOADS:
-        default, mapping = (results.cell(system, f"{title}.rate") for system in (REUSED, MAPPING))
-        rows.append([title, default, mapping, ratio(mapping, default)])
+        auto, mapping = (results.cell(system, f"{title}.rate") for system in (AUTO, REUSED))
+        rows.append([title, auto, mapping, ratio(mapping, auto)])
     yield Table("mapping", ["Writes/s", "`auto`", "`mapping`", "`mapping` / `auto`"], rows)

@@ -1,4 +1,4 @@
-"""What sessions, TLS, permissions and `Append = mapping` add to a write."""
+"""What sessions, TLS and permissions add to a write, and what `Append = auto` saves."""
 
 import json
 import os
@@ -32,7 +32,7 @@ CONFIGURATIONS = {
     "Sessions": Configuration(has_sessions=True),
     "TLS and permissions": Configuration(is_secured=True),
     PRODUCTION: Configuration(has_sessions=True, is_secured=True),
-    "Plain puts, `Append = mapping`": Configuration(overrides=("Storage.Append=mapping",)),
+    "Plain puts, `Append = auto`": Configuration(overrides=("Storage.Append=auto",)),
 }
 BASELINES = {
     f"{PLAIN}, baseline": Configuration(build="baseline"),

@@ -246,20 +246,31 @@ fn empty_nodes_join_automatically() {
     assert_reaches_markers(&[Fault::AutoJoins], &[Fault::Crashes], &expected);
 }
 
-#[test]
-fn write_window_keeps_up_with_fixed_ones() {
-    let overrides =
-        ScenarioOverrides { faults: Some(vec![Fault::Flows]), ..ScenarioOverrides::default() };
-    // Mixed lanes, slow syncs, some slow syncs among fast ones, a custom state machine, a slow
-    // transfer, and slow syncs of which the first window holds one write. Then a small write that
-    // waits behind larger ones, one at a gate whose bulk writes need ever more sessions, and a write
-    // that is appended just before a burst of acknowledgements.
-    for seed in [97, 28, 87, 247, 20, 9036, 40002, 40216, 28051427] {
-        let scenario = Scenario::generate(seed, &overrides);
+fn assert_seeds_reach(fault: Fault, seeds: &[u64], marker: &str) {
+    let overrides = ScenarioOverrides { faults: Some(vec![fault]), ..ScenarioOverrides::default() };
+    for seed in seeds {
+        let scenario = Scenario::generate(*seed, &overrides);
         let report = run(&scenario, false);
         assert!(report.violation.is_none(), "seed {seed}: {scenario}: {:?}", report.violation);
-        assert!(report.markers.contains_key("keeps up with the best fixed window"), "seed {seed}");
+        assert!(report.markers.contains_key(marker), "seed {seed}: {scenario}");
     }
+}
+
+#[test]
+fn write_window_keeps_up_with_fixed_ones() {
+    // Mixed lanes, slow syncs, some slow syncs among fast ones, a custom state machine, a slow
+    // transfer, and slow syncs of which the first window holds one write. Then a small write that
+    // waits behind larger ones, and one at a gate whose bulk writes need ever more sessions. Then a
+    // flood, and large writes beside a crowd.
+    let seeds = [97, 28, 87, 247, 20, 9036, 40002, 40216, 173, 190];
+    assert_seeds_reach(Fault::Flows, &seeds, "keeps up with the best fixed window");
+}
+
+#[test]
+fn commit_groups_help_clients_without_pipelining_and_hurt_no_others() {
+    // Native, custom, Redis and etcd writes. Then a lone client, a WAN, and clients that think.
+    assert_seeds_reach(Fault::Groups, &[59, 43, 34, 41], "gains by gathering commit groups");
+    assert_seeds_reach(Fault::Groups, &[35, 37, 27], "loses nothing by gathering commit groups");
 }
 
 #[test]

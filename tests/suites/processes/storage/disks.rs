@@ -18,19 +18,19 @@ const DEFAULT_POWER_LOSS_COUNT: u32 = 3;
 #[test]
 #[ignore = "needs root"]
 fn acknowledged_writes_survive_power_loss_on_all_nodes() {
-    lose_power_under_load("auto", TestVolume::mount);
+    lose_power_under_load("mapping", TestVolume::mount);
 }
 
 #[test]
 #[ignore = "needs root"]
-fn mapped_appends_survive_power_loss_on_all_nodes() {
-    lose_power_under_load("mapping", TestVolume::mount);
+fn appends_by_system_calls_survive_power_loss_on_all_nodes() {
+    lose_power_under_load("auto", TestVolume::mount);
 }
 
 #[test]
 #[ignore = "needs root, mkfs.xfs and --full"]
 fn acknowledged_writes_survive_power_loss_on_xfs() {
-    lose_power_under_load("auto", mount_xfs);
+    lose_power_under_load("mapping", mount_xfs);
 }
 
 #[test]

@@ -10,9 +10,9 @@ use raft_test_cluster::harness::{
 };
 use rustix::process::Signal;
 
-/// `mkfs.xfs` rejects smaller volumes.
 use super::reuse::write_and_compact;
 
+/// `mkfs.xfs` rejects smaller volumes.
 const XFS_MIB: u64 = 320;
 
 fn start_on(mount: fn(&Path, u64) -> TestVolume) -> (Cluster, TestVolume) {

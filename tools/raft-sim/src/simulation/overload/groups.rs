@@ -86,8 +86,9 @@ fn compare(
     );
     let is_harmless = throughput >= MIN_THROUGHPUT_PERCENT && median <= MAX_MEDIAN_PERCENT;
     ensure(is_harmless, || summary.clone())?;
-    if should_gain(plan) {
-        ensure(late_throughput >= MIN_GAIN_PERCENT, || format!("no gain: {summary}"))?;
+    let has_gained = late_throughput >= MIN_GAIN_PERCENT;
+    ensure(has_gained || !should_gain(plan), || format!("no gain: {summary}"))?;
+    if has_gained {
         recorder::mark("world", "groups gained");
     }
     recorder::mark("world", "groups compared");
