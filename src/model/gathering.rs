@@ -5,8 +5,8 @@
 //! commit, the next group waits until it has as many writes as were outstanding before.
 //!
 //! Taking turns costs each client two syncs, so a group never starts later than two syncs after the
-//! previous one. If its writes haven't come by then, gathering pauses. That turns it off wherever it
-//! can't help: for an open loop, slow clients, a fast disk or a slow network.
+//! previous one could begin its own. If its writes haven't come by then, gathering pauses. That turns
+//! it off wherever it can't help: for an open loop, slow clients, a fast disk or a slow network.
 
 use std::time::Duration;
 

@@ -66,7 +66,11 @@ impl FileMapping {
         Ok(FileMapping { map, file, has_old_bytes, unit_bytes, prefetched_end, large_folio_at })
     }
 
-    pub(super) fn with_old_bytes(self) -> FileMapping {
+    pub(super) fn with_old_bytes(mut self, must_map: bool) -> FileMapping {
+        if must_map {
+            // The first blocks have no earlier ones that would request their pages.
+            self.prefetch(&(0..PREFETCH_STEP_BYTES));
+        }
         FileMapping { has_old_bytes: true, ..self }
     }
 
@@ -182,7 +186,6 @@ impl MappedRegion for FileMapping {
         let length: usize = parts.clone().map(<[u8]>::len).sum();
         let end = offset + length;
         assert!(end <= self.map.len(), "{offset}..{end} of {}", self.map.len());
-        self.evict_large_folios();
         // A system call can replace a whole page of old bytes without reading it.
         let enters_old_page = self.has_old_bytes && end > offset.next_multiple_of(ZERO_PAGE.len());
         if !must_map && (length >= LARGE_BLOCK_BYTES || enters_old_page) {
@@ -205,10 +208,12 @@ impl MappedRegion for FileMapping {
         write_zeros(&self.file, offset as u64..end as u64)
     }
 
-    fn sync(&self, offset: usize, length: usize) -> io::Result<()> {
+    fn sync(&mut self, offset: usize, length: usize) -> io::Result<()> {
         // The sync would write-protect each mapped page, and interrupt the other cores every time.
         self.unmap_pages(offset..offset + length);
         self.map.flush_range(offset, length)?;
+        // Only clean folios can be evicted.
+        self.evict_large_folios();
         check_file_system(&self.file)
     }
 }

@@ -211,7 +211,7 @@ impl MappedRegion for MemoryRegion {
         Ok(())
     }
 
-    fn sync(&self, _offset: usize, _length: usize) -> io::Result<()> {
+    fn sync(&mut self, _offset: usize, _length: usize) -> io::Result<()> {
         Ok(())
     }
 }

@@ -203,7 +203,7 @@ pub trait MappedRegion: fmt::Debug + Send + 'static {
 
     /// Makes the `length` bytes at `offset` durable, along with the metadata needed to read them
     /// back.
-    fn sync(&self, offset: usize, length: usize) -> io::Result<()>;
+    fn sync(&mut self, offset: usize, length: usize) -> io::Result<()>;
 }
 
 /// [`DiskFile::write_through`] by way of the page cache.

@@ -251,7 +251,7 @@ impl DiskFile for RealFile {
         if !must_map {
             self.drop_cache()?;
         }
-        Ok(self.map(length)?.with_old_bytes())
+        Ok(self.map(length)?.with_old_bytes(must_map))
     }
 
     fn prevent_reuse(&self) {

@@ -205,8 +205,8 @@ fn old_pages_are_read_before_a_store_needs_them() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("file");
     map_old_file(&path).store_all(5 << 20, [&[7; 100][..]].into_iter(), true).unwrap();
-    // The disk reads them in the background, and `cached_bytes` has started the test's deadline.
-    while cached_bytes(&path) < 128 << 10 {
+    // The disk reads the file's start and the pages after the store in the background.
+    while cached_bytes(&path) < (512 + 128) << 10 {
         std::thread::yield_now();
     }
 }

@@ -137,8 +137,9 @@ pub(super) struct FairQueue {
     virtual_time: u64,
     /// The cost of all writes that have been served.
     served_cost: u64,
-    /// The `served_cost` when a flow last went first for its waiting time, and when the next may.
-    promoted_at: u64,
+    /// For each lane, the `served_cost` when a flow last went first for its waiting time.
+    promoted_at: [u64; 2],
+    /// The `served_cost` at which the search for such flows is due again.
     next_promotion_at: u64,
     bytes: usize,
     len: usize,
@@ -319,24 +320,24 @@ impl FairQueue {
             .map_or(advanced, |(tag, _, next)| tag.saturating_sub(next.cost() / 2));
         self.virtual_time = advanced.min(limit).max(self.virtual_time);
         if self.served_cost >= self.next_promotion_at {
-            self.promote_longest_waiting(lane);
+            // The search costs no more than the turns before the next one.
+            self.next_promotion_at = self.served_cost + COMMAND_COST * self.flows.len() as u64;
+            Lane::ALL.into_iter().for_each(|lane| self.promote_longest_waiting(lane));
         }
     }
 
     fn promote_longest_waiting(&mut self, lane: Lane) {
-        // The search costs no more than the turns before the next one.
-        self.next_promotion_at = self.served_cost + COMMAND_COST * self.flows.len() as u64;
         let flows = self.flows.iter_mut().filter(|((_, other), _)| *other == lane);
         let Some((&(client, _), flow)) = flows.min_by_key(|(_, flow)| flow.waits_since) else {
             return;
         };
-        let waited = self.served_cost - flow.waits_since.max(self.promoted_at);
+        let waited = self.served_cost - flow.waits_since.max(self.promoted_at[lane as usize]);
         if waited >= COST_PER_PROMOTION * flow.writes[0].cost() {
             self.tags[lane as usize].remove(&(flow.tag, client));
             // New small writes still pass it.
             flow.tag = flow.tag.min(self.virtual_time + 2 * COMMAND_COST);
             self.tags[lane as usize].insert((flow.tag, client));
-            self.promoted_at = self.served_cost;
+            self.promoted_at[lane as usize] = self.served_cost;
         }
     }
 
@@ -408,19 +409,25 @@ mod tests {
     }
 
     #[test]
-    fn large_writes_get_their_turns_beside_many_busy_clients() {
-        let mut queue = FairQueue::default();
-        (0..256).for_each(|client| (0..4).for_each(|_| push(&mut queue, client, 1000)));
-        push(&mut queue, 1000, 1 << 20);
-        push(&mut queue, 1001, 1 << 19);
-        let mut served_counts = Vec::new();
-        for count in 0..5000 {
-            match pop(&mut queue) {
-                (1000.., _) => served_counts.push(count),
-                (client, bytes) => push(&mut queue, client, bytes),
-            }
+    fn large_writes_get_their_turns_beside_many_busy_clients_in_any_lane() {
+        let lanes = Lane::ALL.into_iter().flat_map(|lane| Lane::ALL.map(|other| (lane, other)));
+        for (small_lane, large_lane) in lanes {
+            let mut queue = FairQueue::default();
+            (0..1024).for_each(|number| push_to(&mut queue, small_lane, number % 256, 1000));
+            push_to(&mut queue, large_lane, 1000, 1 << 20);
+            push_to(&mut queue, large_lane, 1001, 1 << 19);
+            let served_counts = Vec::from_iter((0..5000).filter(|_| {
+                let (lane, write) = queue.peek(Lane::ALL).unwrap();
+                let client = write.waiter.client;
+                let (_, writes) = queue.start_turn(client, lane, Load::default());
+                queue.finish_turn(client, lane, writes, 1);
+                if client.0 < 1000 {
+                    push_to(&mut queue, lane, client.0, 1000);
+                }
+                client.0 >= 1000
+            }));
+            assert!(served_counts.len() == 2 && served_counts[0] > 1000, "{served_counts:?}");
         }
-        assert!(served_counts.len() == 2 && served_counts[0] > 1000, "{served_counts:?}");
     }
 
     #[test]

@@ -9,8 +9,8 @@ use raft_model::{Index, Time};
 use super::Load;
 use super::sizing::{Delivery, PERIOD, QUEUEING_DELAY, Sizer};
 
-/// A group ends at this fraction of the window, so that the window opens gradually.
-const GROUPS_PER_WINDOW: u64 = 8;
+/// A portion ends at this fraction of the window, so that the window opens gradually.
+const PORTIONS_PER_WINDOW: u64 = 8;
 
 /// The headroom is this fraction of the window.
 const HEADROOM_DIVISOR: u64 = 4;
@@ -50,11 +50,11 @@ pub(super) struct LogProgress {
 
 /// Writes that were appended at the same time.
 #[derive(Clone, Copy, Debug)]
-struct WriteGroup {
+struct Portion {
     last_index: Index,
     size: Load,
     size_in_headroom: Load,
-    /// The unapplied load up to the group's last write, when that was appended.
+    /// The unapplied load up to the portion's last write, when that was appended.
     backlog: Load,
     /// When the oldest write arrived.
     received_at: Time,
@@ -76,7 +76,7 @@ pub(super) struct LatencySample {
     pub(super) received_at: Time,
     /// The stages of the newest write.
     pub(super) stages: StageTimes,
-    /// The mean size of a write in the largest group.
+    /// The mean size of a write in the largest portion.
     pub(super) write_bytes: u64,
     pub(super) base_latency: Duration,
     /// Whether the latency is the least that any write could have had.
@@ -94,7 +94,7 @@ pub(super) struct Window {
     in_flight: Load,
     /// The part of `in_flight` that counts towards the headroom.
     in_headroom: Load,
-    groups: VecDeque<WriteGroup>,
+    portions: VecDeque<Portion>,
     progress: LogProgress,
     pub(super) is_transferring: bool,
     /// When the current rest ends.
@@ -113,7 +113,7 @@ impl Window {
             fixed_limit: None,
             in_flight: Load::default(),
             in_headroom: Load::default(),
-            groups: VecDeque::new(),
+            portions: VecDeque::new(),
             progress: LogProgress::default(),
             is_transferring: false,
             rest_end: None,
@@ -125,7 +125,7 @@ impl Window {
 
     /// Forgets the writes in the log, because the node's term as leader has ended.
     pub(super) fn clear(&mut self) {
-        self.groups.clear();
+        self.portions.clear();
         self.latest_latency = Duration::ZERO;
         (self.in_flight, self.in_headroom) = Default::default();
         (self.is_stalled, self.rest_end) = (false, None);
@@ -136,7 +136,7 @@ impl Window {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.groups.is_empty()
+        self.portions.is_empty()
     }
 
     pub(super) const fn in_flight(&self) -> Load {
@@ -176,7 +176,7 @@ impl Window {
 
     /// How long a write that is appended now will probably take.
     pub(super) fn expected_latency(&self, now: Time) -> Duration {
-        let Some(oldest) = self.groups.front() else { return Duration::ZERO };
+        let Some(oldest) = self.portions.front() else { return Duration::ZERO };
         let latency = self.latest_latency.max(now.since(oldest.stages.appended_at));
         latency.min(self.sizer.max_usual_latency())
     }
@@ -191,24 +191,24 @@ impl Window {
         received_at: Time,
     ) {
         // After a pause, the last write says nothing about the next.
-        if self.groups.is_empty() && now.since(self.last_applied_at) > QUEUEING_DELAY {
+        if self.portions.is_empty() && now.since(self.last_applied_at) > QUEUEING_DELAY {
             self.latest_latency = Duration::ZERO;
         }
         self.in_flight = self.in_flight.saturating_add(size);
         self.in_headroom = self.in_headroom.saturating_add(size_in_headroom);
-        let (backlog, max_size) = (self.in_flight, self.limit().part(GROUPS_PER_WINDOW));
-        if let Some(group) = self.groups.back_mut()
-            && group.stages.appended_at == now
-            && group.stages.committed_at.or(group.stages.durable_at).is_none()
-            && group.size.is_below(max_size)
+        let (backlog, max_size) = (self.in_flight, self.limit().part(PORTIONS_PER_WINDOW));
+        if let Some(portion) = self.portions.back_mut()
+            && portion.stages.appended_at == now
+            && portion.stages.committed_at.or(portion.stages.durable_at).is_none()
+            && portion.size.is_below(max_size)
         {
-            group.size = group.size.saturating_add(size);
-            group.size_in_headroom = group.size_in_headroom.saturating_add(size_in_headroom);
-            group.received_at = group.received_at.min(received_at);
-            (group.last_index, group.backlog) = (last_index, backlog);
+            portion.size = portion.size.saturating_add(size);
+            portion.size_in_headroom = portion.size_in_headroom.saturating_add(size_in_headroom);
+            portion.received_at = portion.received_at.min(received_at);
+            (portion.last_index, portion.backlog) = (last_index, backlog);
             return;
         }
-        self.groups.push_back(WriteGroup {
+        self.portions.push_back(Portion {
             last_index,
             size,
             size_in_headroom,
@@ -225,49 +225,51 @@ impl Window {
         progress: LogProgress,
     ) -> Option<LatencySample> {
         let previous = std::mem::replace(&mut self.progress, progress);
-        self.groups_between(previous.durable, progress.durable)
-            .for_each(|group| group.stages.durable_at = Some(now));
-        self.groups_between(previous.committed, progress.committed)
-            .for_each(|group| group.stages.committed_at = Some(now));
+        self.portions_between(previous.durable, progress.durable)
+            .for_each(|portion| portion.stages.durable_at = Some(now));
+        self.portions_between(previous.committed, progress.committed)
+            .for_each(|portion| portion.stages.committed_at = Some(now));
         if now.since(self.period_start) >= PERIOD {
             self.sizer.end_period();
             self.period_start = now;
         }
-        let sample = self.take_applied_groups(now);
+        let sample = self.take_applied_portions(now);
         self.rest_end = self.rest_end.filter(|end| self.is_transferring && now < *end);
-        let age = self.groups.front().map(|oldest| now.since(oldest.stages.appended_at));
+        let age = self.portions.front().map(|oldest| now.since(oldest.stages.appended_at));
         self.is_stalled = age.is_some_and(|age| age > self.sizer.target() + STALL_TIME);
         sample
     }
 
-    fn groups_between(
+    fn portions_between(
         &mut self,
         after: Index,
         last: Index,
-    ) -> impl Iterator<Item = &mut WriteGroup> {
-        let start = self.groups.partition_point(|group| group.last_index <= after);
-        self.groups.range_mut(start..).take_while(move |group| group.last_index <= last)
+    ) -> impl Iterator<Item = &mut Portion> {
+        let start = self.portions.partition_point(|portion| portion.last_index <= after);
+        self.portions.range_mut(start..).take_while(move |portion| portion.last_index <= last)
     }
 
-    fn take_applied_groups(&mut self, now: Time) -> Option<LatencySample> {
+    fn take_applied_portions(&mut self, now: Time) -> Option<LatencySample> {
         let (final_backlog, applied) = (self.in_flight, self.progress.applied);
         let (mut newest, mut largest, mut received_at) = (None, Load::default(), now);
-        while let Some(&group) = self.groups.front().filter(|group| group.last_index <= applied) {
-            self.groups.pop_front();
-            self.in_flight = self.in_flight.saturating_sub(group.size);
-            self.in_headroom = self.in_headroom.saturating_sub(group.size_in_headroom);
-            let latency = now.since(group.stages.appended_at);
+        while let Some(&portion) =
+            self.portions.front().filter(|portion| portion.last_index <= applied)
+        {
+            self.portions.pop_front();
+            self.in_flight = self.in_flight.saturating_sub(portion.size);
+            self.in_headroom = self.in_headroom.saturating_sub(portion.size_in_headroom);
+            let latency = now.since(portion.stages.appended_at);
             let pause = now.since(self.last_applied_at).min(latency);
-            self.sizer.on_delivery(Delivery { latency, backlog: group.backlog, pause });
+            self.sizer.on_delivery(Delivery { latency, backlog: portion.backlog, pause });
             if self.is_transferring {
-                self.extend_rest(now, &group);
+                self.extend_rest(now, &portion);
             }
-            received_at = received_at.min(group.received_at);
-            largest = std::cmp::max_by_key(group.size, largest, |size| size.bytes);
-            (newest, self.last_applied_at) = (Some(group), now);
+            received_at = received_at.min(portion.received_at);
+            largest = std::cmp::max_by_key(portion.size, largest, |size| size.bytes);
+            (newest, self.last_applied_at) = (Some(portion), now);
         }
-        let WriteGroup { backlog, stages, .. } = newest?;
-        if self.groups.front().is_none_or(|oldest| oldest.stages.appended_at > self.round_start) {
+        let Portion { backlog, stages, .. } = newest?;
+        if self.portions.front().is_none_or(|oldest| oldest.stages.appended_at > self.round_start) {
             self.sizer.end_round();
             self.round_start = now;
         }
@@ -282,8 +284,8 @@ impl Window {
         })
     }
 
-    fn extend_rest(&mut self, now: Time, group: &WriteGroup) {
-        let apply_start = group.stages.committed_at.unwrap_or(now).max(self.last_applied_at);
+    fn extend_rest(&mut self, now: Time, portion: &Portion) {
+        let apply_start = portion.stages.committed_at.unwrap_or(now).max(self.last_applied_at);
         let rest_start = self.rest_end.map_or(now, |end| end.max(now));
         let rest_end = rest_start + REST_PER_APPLY_TIME * now.since(apply_start);
         self.rest_end = Some(rest_end.min(now + MAX_REST));

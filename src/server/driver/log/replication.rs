@@ -31,8 +31,8 @@ pub(crate) struct ReplicateRequest {
 }
 
 impl Log {
-    /// Sends entries to a member. All recipients share the entry buffers; only the frame headers
-    /// differ.
+    /// Sends entries to a member. All recipients share the entry buffers, except for small batches
+    /// that are joined into one frame.
     pub(crate) fn replicate(&mut self, consensus: &mut RaftHandle, request: ReplicateRequest) {
         let ReplicateRequest { to, term, prev_log_id, leader_commit, range } = request;
         if !consensus.peers().is_connected(to) {

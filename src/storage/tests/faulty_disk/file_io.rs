@@ -96,7 +96,7 @@ impl MappedRegion for FaultyRegion {
         Ok(())
     }
 
-    fn sync(&self, offset: usize, length: usize) -> io::Result<()> {
+    fn sync(&mut self, offset: usize, length: usize) -> io::Result<()> {
         let mut state = self.disk.state();
         let should_fail = state.count_operation()?;
         // The kernel syncs whole pages.

@@ -71,7 +71,7 @@ fn every_kind_of_sync_fails_after_journal_abort() {
         let path = directory.join("lost");
         let file = RealDisk.open(&path, AccessMode::Create).unwrap();
         file.allocate(4096).unwrap();
-        let (mapping, plain_file) = (file.map(4096).unwrap(), File::open(&path).unwrap());
+        let (mut mapping, plain_file) = (file.map(4096).unwrap(), File::open(&path).unwrap());
         volume.abort_journal(&backing);
         let result = match kind {
             "file" => raft_storage::sync_all(&plain_file),

@@ -293,7 +293,7 @@ impl MappedRegion for SimulatedRegion {
         self.handle.write_at(offset as u64, bytes)
     }
 
-    fn sync(&self, offset: usize, len: usize) -> io::Result<()> {
+    fn sync(&mut self, offset: usize, len: usize) -> io::Result<()> {
         let (start, end) = (offset as u64, (offset + len) as u64);
         self.handle.lock_state()?.sync(self.handle.file_id, start, end)
     }

@@ -16,13 +16,15 @@ pub(super) struct CommitGroups {
     gatherer: Gatherer,
     /// The commands of the light batches that have no response yet.
     in_flight: u64,
+    answered_at: Time,
 }
 
 impl CommitGroups {
-    /// Until when the light batches wait for more commands. While others are in
-    /// flight, they linger instead.
+    /// Until when the light batches wait for more commands. While others are in flight, they linger
+    /// instead.
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.gatherer.deadline().filter(|_| self.in_flight == 0)
+        let deadline = self.gatherer.deadline().filter(|_| self.in_flight == 0)?;
+        Some(deadline.min(self.answered_at + LINGER_TIME))
     }
 
     pub(super) fn observe(&mut self, now: Time, writes: &VecDeque<Batch>) {
@@ -47,7 +49,7 @@ impl CommitGroups {
 
     pub(super) fn on_response(&mut self, now: Time, batch: &mut Batch) {
         let Some((at, command_count)) = batch.departure.take() else { return };
-        self.in_flight -= command_count;
+        (self.in_flight, self.answered_at) = (self.in_flight - command_count, now);
         // Without gathering, a command would linger no longer than this.
         self.gatherer.record_sync(batch.total_bytes() as u64, now.since(at), LINGER_TIME);
     }
