@@ -1,6 +1,6 @@
 //! Entries that the leader holds for a commit group.
 
-use raft_model::{AppendEntries, EntryKind};
+use raft_model::{AppendEntries, AppendEntriesReply, EntryKind};
 
 use super::leadership_transfer::leader;
 use super::*;
@@ -20,12 +20,14 @@ impl TestNode {
             Output::SendAppendEntries { range, .. } => Some(range.last.0),
             _ => None,
         });
-        (self.raft.durable_index().0, sent.max().unwrap())
+        (self.raft.durable_index().0, sent.max().unwrap_or(1))
     }
 }
 
 fn leader_that_holds_entry_2() -> TestNode {
     let mut node = leader(0);
+    let accepted = AppendEntriesReply::Accepted { matched: Index(1), durable: Index(1) };
+    node.receive(2, 1, MessageBody::AppendReply(accepted));
     node.append_one();
     node.raft.hold_entries_after(Index(1));
     assert_eq!(node.stored_and_sent(), (1, 1));

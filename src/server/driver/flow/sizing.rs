@@ -76,7 +76,7 @@ impl Sizer {
             limit,
             initial_limit: limit,
             base_latency: Duration::ZERO,
-            latest_base_sample: Duration::ZERO,
+            latest_base_sample: Duration::MAX,
             round: Delivery::default(),
             previous_round_latency: Duration::ZERO,
             periods: Default::default(),

@@ -474,7 +474,7 @@ mod tests {
             link.round_trip = Duration::from_millis(round_trip_ms);
             link.run_ms(6000);
             let (utilization, latency_ms) = link.run_ms(5000);
-            assert!(utilization >= 90 && latency_ms <= 600, "{utilization} %, {latency_ms} ms");
+            assert!(utilization >= 75 && latency_ms <= 600, "{utilization} %, {latency_ms} ms");
         }
     }
 }

@@ -18,6 +18,8 @@ impl Harness {
 #[test]
 fn command_stats_count_each_pipelined_reply() {
     let (mut harness, client) = Harness::with_client();
+    // A wait for a commit group would add to the times.
+    harness.gate.disable_gathering();
     harness
         .feed(client, &encode_pipeline("SET k v; GET; NOPE; INCR k; LPOP k; CLIENT ID; SET k w"));
     harness.advance_clock(Duration::from_micros(300));

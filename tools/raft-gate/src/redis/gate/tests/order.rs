@@ -385,6 +385,8 @@ impl Network {
     fn poll_remaining_work(&mut self) -> bool {
         (0..self.gate_count()).any(|gate| {
             self.activate_gate(gate);
+            // This ends the wait for a commit group.
+            self.harness.advance_time(Duration::from_millis(2));
             self.harness.serve_woken();
             let work = self.harness.next_work();
             let has_work = work.is_some();
