@@ -11,7 +11,9 @@ use bytes::BytesMut;
 use raft_client::{KeyEvent, KeyEventKind, Watch, WatchError};
 use raft_model::Index;
 use raft_state::kv::{KeyRange, Scan};
-use raft_test_cluster::harness::{Cluster, ClusterSpec, raw, wait_for, wait_until};
+use raft_test_cluster::harness::{
+    Cluster, ClusterSpec, binary_path, isolated_command, raw, run, wait_for, wait_until,
+};
 use raft_wire::{ReplyBody, RequestBody};
 use rustix::process::Signal;
 
@@ -149,9 +151,9 @@ fn ctl_watch_prints_changes_until_interrupted() {
     client.put_until_acked("user:1", "ann");
     client.put_until_acked("other", "value");
     let mut watch = cluster.start_ctl("watch user: --since 1 --json");
-    watch.wait_for_output("\"key\":\"user:1\",\"type\":\"put\",\"value\":\"ann\",\"version\":1}");
+    watch.wait_for_output("\"key\":\"user:1\",\"type\":\"put\",\"value\":\"ann\",\"version\":1,");
     client.put_until_acked("user:2", "ben");
-    watch.wait_for_output("\"key\":\"user:2\",\"type\":\"put\",\"value\":\"ben\",\"version\":1}");
+    watch.wait_for_output("\"key\":\"user:2\",\"type\":\"put\",\"value\":\"ben\",\"version\":1,");
     watch.signal(Signal::INT);
     assert_eq!(watch.wait(), 0);
     assert_eq!(watch.output().lines().count(), 2, "{}", watch.output());
@@ -177,4 +179,24 @@ fn ctl_watch_reports_start_index_in_the_future() {
         watch.signal(Signal::INT);
         assert_eq!(watch.wait(), 0);
     }
+}
+
+#[test]
+fn command_runs_once_for_a_transaction_and_gets_all_its_changes() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let ctl = |args: &[&str]| {
+        let mut command = isolated_command(&binary_path("raft-ctl"));
+        run(command.arg("--config").arg(cluster.config_path()).args(args))
+    };
+    ctl(&["txn", "put app/a 1; put app/b 2; put other 3"]).expect_code(0);
+    cluster.ctl("del app/a");
+    let script =
+        "echo run; lines=$(cat); echo \"$lines\" >&2; case $lines in *deleted*) exit 9; esac";
+    let output =
+        ctl(&["watch", "app/", "--since=1", "--per-transaction", "--", "sh", "-c", script]);
+    let changes = output.stderr.lines().filter_map(|line| serde_json::from_str(line).ok());
+    let summarize = |change: serde_json::Value| format!("{} {}", change["key"], change["last"]);
+    let expected = [r#""app/a" false"#, r#""app/b" true"#, r#""app/a" true"#];
+    assert_eq!(Vec::from_iter(changes.map(summarize)), expected, "{}", output.stderr);
+    assert_eq!(output.expect_code(9), "run\nrun\n");
 }

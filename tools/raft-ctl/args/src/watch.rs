@@ -30,6 +30,9 @@ pub struct WatchArgs {
     /// Don't truncate values to fit the terminal
     #[arg(long)]
     pub full: bool,
+    /// Run COMMAND once for all changes of a log entry, such as a transaction
+    #[arg(long, requires = "command")]
+    pub per_transaction: bool,
     /// Run this command for each change; --dry-run prints the changes instead
     #[arg(last = true, value_name = "COMMAND")]
     pub command: Vec<OsString>,
@@ -40,6 +43,9 @@ COMMAND runs once for each change, in log order. Its environment holds RAFT_EVEN
 deleted or expired), RAFT_KEY, RAFT_INDEX, and after a put RAFT_VALUE and RAFT_VERSION; the \
 value is also its standard input. A variable is omitted if it would contain a NUL byte or more \
 than 64 KiB. If COMMAND fails, the watch ends with its exit code.
+
+With --per-transaction, COMMAND gets only RAFT_INDEX. Its standard input has the changes, as \
+--json prints them. There, \"last\" marks the last change of each entry.
 
 Nodes retain only recent changes. If --since is older than that, or COMMAND is too slow, \
 the exit code is 1: read the state, then watch from the entry after its read_index. If the log \

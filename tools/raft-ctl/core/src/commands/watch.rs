@@ -50,6 +50,14 @@ pub struct EventObject<'a> {
     pub version: Option<u64>,
 }
 
+#[derive(Serialize)]
+struct WatchedEvent<'a> {
+    #[serde(flatten)]
+    event: EventObject<'a>,
+    /// Whether its entry has no further change in the range.
+    last: bool,
+}
+
 pub fn run(args: &WatchArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     // Install the handlers first, so that no signal triggers its default action.
     crate::signals::ignore_user_signals()?;
@@ -81,25 +89,27 @@ pub fn run(args: &WatchArgs, context: &Context, out: &mut Output) -> Result<Exit
         let batch = watch
             .next(POLL_INTERVAL)
             .map_err(|cause| watch_error(cause, Some(next_index), context))?;
-        for event in batch.iter().flat_map(|batch| &batch.events) {
-            // Print the note once, for the first put with an empty value.
-            if matches!(event_fields(event), (_, Some((_, []))))
-                && !std::mem::replace(&mut note_printed, true)
-            {
-                output::print_note(EMPTY_VALUE_NOTE);
-            }
-            let command = args.command.split_first().filter(|_| !context.global.dry_run);
+        let events = batch.as_ref().map_or(&[][..], |batch| &batch.events);
+        // Print the note once, for the first put with an empty value.
+        if events.iter().any(|event| matches!(event_fields(event), (_, Some((_, [])))))
+            && !std::mem::replace(&mut note_printed, true)
+        {
+            output::print_note(EMPTY_VALUE_NOTE);
+        }
+        let command = args.command.split_first().filter(|_| !context.global.dry_run);
+        let is_grouped = command.is_none() || args.per_transaction;
+        for events in events.chunk_by(|event, next| is_grouped && event.index == next.index) {
             let Some((program, arguments)) = command else {
-                print_event(event, args.full, out)?;
+                print_events(events, args.full, out)?;
                 continue;
             };
-            let status = run_command(event, program, arguments)?;
+            let status = run_command(events, args.per_transaction, program, arguments)?;
             if should_stop.load(Ordering::Relaxed) {
                 return Ok(Exit::Success);
             }
             if !status.success() {
                 let program = output::quote(program.as_bytes());
-                let index = event.index;
+                let index = events[0].index;
                 output::print_note(&format!(
                     "{program} failed on a change from entry {index}: {status}"
                 ));
@@ -170,17 +180,30 @@ fn event_fields(event: &KeyEvent) -> (&'static str, Option<(u64, &[u8])>) {
     }
 }
 
-fn print_event(event: &KeyEvent, show_full_value: bool, out: &mut Output) -> Result<(), CliError> {
-    let (kind, put) = event_fields(event);
-    if out.is_json() {
-        return out.print_json(&EventObject {
+/// Converts all changes of one entry.
+fn to_json_objects(events: &[KeyEvent]) -> impl Iterator<Item = WatchedEvent<'_>> {
+    events.iter().enumerate().map(move |(position, event)| {
+        let (kind, put) = event_fields(event);
+        let event = EventObject {
             index: event.index.0,
             key: Blob(&event.key),
             kind,
             value: put.map(|(_, value)| Blob(value)),
             version: put.map(|(version, _)| version),
-        });
+        };
+        WatchedEvent { event, last: position + 1 == events.len() }
+    })
+}
+
+fn print_events(events: &[KeyEvent], is_full: bool, out: &mut Output) -> Result<(), CliError> {
+    if out.is_json() {
+        return to_json_objects(events).try_for_each(|object| out.print_json(&object));
     }
+    events.iter().try_for_each(|event| print_event(event, is_full, out))
+}
+
+fn print_event(event: &KeyEvent, show_full_value: bool, out: &mut Output) -> Result<(), CliError> {
+    let (kind, put) = event_fields(event);
     let index = format!("{:<8}", event.index.0);
     let width = kv_format::line_width(show_full_value, out).saturating_sub(index.len() + 1);
     let pair = kv_format::format_pair(&event.key, put.map(|(_, value)| value), width);
@@ -188,33 +211,44 @@ fn print_event(event: &KeyEvent, show_full_value: bool, out: &mut Output) -> Res
     out.print_line(format!("{} {description}", styled(DIM, index)))
 }
 
-/// Runs the command for a change, and waits until it has exited.
-fn run_command(
-    event: &KeyEvent,
-    program: &OsStr,
-    arguments: &[OsString],
-) -> Result<ExitStatus, CliError> {
+/// Puts a change into the command's environment, and returns its input.
+fn describe_change(event: &KeyEvent, command: &mut Command) -> Vec<u8> {
     let (kind, put) = event_fields(event);
-    let mut command = Command::new(program);
-    command.args(arguments).stdin(Stdio::piped());
-    command.env("RAFT_EVENT", kind).env("RAFT_INDEX", event.index.0.to_string());
-    for variable in ["RAFT_KEY", "RAFT_VALUE", "RAFT_VERSION"] {
-        command.env_remove(variable);
-    }
+    command.env("RAFT_EVENT", kind);
     let mut set_env = |variable, bytes: &[u8]| {
         if bytes.len() <= MAX_ENV_VAR_BYTES && !bytes.contains(&0) {
             command.env(variable, OsStr::from_bytes(bytes));
         }
     };
     set_env("RAFT_KEY", &event.key);
-    if let Some((version, value)) = put {
-        set_env("RAFT_VALUE", value);
-        command.env("RAFT_VERSION", version.to_string());
+    let Some((version, value)) = put else { return Vec::new() };
+    set_env("RAFT_VALUE", value);
+    command.env("RAFT_VERSION", version.to_string());
+    value.to_vec()
+}
+
+/// Runs the command for one change, or for all of an entry, and waits until it has exited.
+fn run_command(
+    events: &[KeyEvent],
+    is_whole_entry: bool,
+    program: &OsStr,
+    arguments: &[OsString],
+) -> Result<ExitStatus, CliError> {
+    let mut command = Command::new(program);
+    command.args(arguments).stdin(Stdio::piped()).env("RAFT_INDEX", events[0].index.0.to_string());
+    for variable in ["RAFT_EVENT", "RAFT_KEY", "RAFT_VALUE", "RAFT_VERSION"] {
+        command.env_remove(variable);
     }
+    let input = if is_whole_entry {
+        let to_line = |object| serde_json::to_string(&object).expect("it has no maps") + "\n";
+        to_json_objects(events).map(to_line).collect::<String>().into_bytes()
+    } else {
+        describe_change(&events[0], &mut command)
+    };
     let mut child = child::spawn(&mut command)?;
     if let Some(mut stdin) = child.stdin.take() {
         // The command needn't read its input.
-        let _ = stdin.write_all(put.map_or(&[], |(_, value)| value));
+        let _ = stdin.write_all(&input);
     }
     child.wait().map_err(|error| {
         let program = output::quote(program.as_bytes());
