@@ -74,7 +74,7 @@ CASES: list[tuple[str, Setup, str]] = [
     ("rate", plain, "put --rate 500"),
     ("in_flight", plain, "get --clients 1 --depth 1 --keys 100"),
     ("event_loop", plain, "txn --txn-keys 128 --value-size 8 --clients 8 --depth 4"),
-    ("generator", plain, "get --consistency stale --keys 100k --zipf 0.99 --value-size 0"),
+    ("generator", plain, "get --consistency stale --keys 100k --zipf 0.99 --value-size 1"),
     ("network", slow_links, "put"),
     ("network", slow_links, "put --clients 32 --depth 4"),
     ("network", slow_links, "get --value-size 16KiB --keys 20 --depth 2"),

@@ -158,6 +158,12 @@ impl Driver {
         self.capacity.estimated_memory(&self.consensus, &self.replica)
     }
 
+    /// How much more data a leader takes, within the limits of memory and volume.
+    pub(crate) fn free_data_bytes(&self) -> u64 {
+        let Driver { consensus, replica, snapshots, capacity, .. } = self;
+        capacity.write_headroom(consensus, replica, snapshots).for_all.max(0).cast_unsigned()
+    }
+
     /// This node's memory limit.
     #[must_use]
     pub const fn max_memory(&self) -> Option<u64> {

@@ -124,6 +124,7 @@ impl<I: Io> Server<I> {
     fn format_client_stats(&mut self, requester: ClientId) -> String {
         let NodePhase::Serving(serving) = &mut self.phase else { return String::new() };
         let mut lines = format_totals(&serving.driver.metrics());
+        lines += &format!("free_data_bytes={}\n", serving.driver.free_data_bytes());
         let mut clients: Vec<(u64, ConnectionId, ClientId)> = Vec::new();
         for (id, connection) in self.connections.iter_mut() {
             if let ConnectionStage::Client(client) = connection.stage

@@ -17,6 +17,7 @@ const TIPS: &[(&str, &str, &str)] = &[
     ("health", ADDRESS_OPTIONS, ADDRESS_TIP),
     ("ping", ADDRESS_OPTIONS, ADDRESS_TIP),
     ("bench", "--port --host --hostname --endpoint --server --url", ADDRESS_TIP),
+    ("bench", "--duration --time --test-time", "use --seconds, as in --seconds 30s"),
     ("ui", "-p --port --host", "use --listen, as in --listen 8080"),
     ("", "move-leader", "use `raft-ctl transfer-leader NODE`"),
     ("", "lease setex", "use `raft-ctl put KEY VALUE --ttl 30s`"),

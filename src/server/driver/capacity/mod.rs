@@ -128,7 +128,7 @@ impl CapacityTracker {
     /// How many bytes writes may still add within both the memory limit and the volume limit.
     /// `for_all` applies to any write. The other fields include the reserves for queue workers'
     /// records, locks and queue consumers.
-    fn write_headroom(
+    pub(crate) fn write_headroom(
         &self,
         consensus: &RaftHandle,
         replica: &Replica,

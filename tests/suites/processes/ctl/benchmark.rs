@@ -224,6 +224,23 @@ fn bench_clean_deletes_only_benchmark_keys() {
 }
 
 #[test]
+fn bench_leaves_room_for_the_application() {
+    let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
+    cluster.replace_in_config("MinFreeSpace = 0", "MinFreeSpace = 0\nMaxMemory = 200MiB");
+    cluster.start_all();
+    cluster.wait_for_leader();
+    for load in ["get --requests 1", "put --seconds 1h", "put --requests 50k"] {
+        let output =
+            cluster.try_ctl(&bench_command_line(&format!("{load} --value-size 4KiB --keys 100k")));
+        assert_contains(&output.stderr, &["over half of the store's free", "lower --keys"]);
+        assert_eq!(output.expect_code(4), "");
+    }
+    assert!(cluster.client().scan().is_empty());
+    assert_eq!(run_bench(&cluster, "put --value-size 4KiB --keys 100k --requests 9")["ops"], 9);
+    run_bench(&cluster, "put --keys 100M --rate 100 --seconds 2 --warm-up 0");
+}
+
+#[test]
 fn bench_names_the_connection_limit_instead_of_a_latency() {
     let cluster = Cluster::start_with(&ClusterSpec::SINGLE_NODE, "[Client]\nMaxConnections = 20");
     cluster.wait_for_leader();

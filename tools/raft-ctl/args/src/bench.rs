@@ -42,14 +42,9 @@ impl Workload {
     }
 }
 
-/// The value of `--rate`.
+/// The value of `--rate`, in requests per second. Never empty.
 #[derive(Clone, PartialEq, Debug)]
-pub struct RateList {
-    /// In requests per second. Never empty.
-    pub rates: Vec<f64>,
-    /// Whether this is one number that could also be read as a list, such as `100,200`.
-    pub is_ambiguous: bool,
-}
+pub struct RateList(pub Vec<f64>);
 
 /// `bench`
 #[derive(Args, Debug)]
@@ -57,21 +52,21 @@ pub struct BenchArgs {
     /// Workload to run
     #[arg(value_enum)]
     pub operation: Workload,
-    /// Number of connections; a list, such as 1,8,64, measures each
-    #[arg(long, value_name = "N", default_value = "64", value_delimiter = ',', action = ArgAction::Set,
+    /// Number of connections; a list, such as 1,8,64, measures each [default: 64, or fewer for large
+    /// values]
+    #[arg(long, value_name = "N", value_delimiter = ',', action = ArgAction::Set,
           value_parser = clap::value_parser!(u16).range(1..=10_000))]
     pub clients: Vec<u16>,
-    /// Number of requests in flight on each connection
-    #[arg(long, value_name = "N", default_value_t = 32,
-          value_parser = clap::value_parser!(u16).range(1..=10_000))]
-    pub depth: u16,
+    /// Number of requests in flight on each connection [default: 32, or fewer if they are large]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=10_000))]
+    pub depth: Option<u16>,
     /// Size of a key, for example 16 or 1KiB
     #[arg(long, value_name = "SIZE", default_value = "16", value_parser = parse::size)]
     pub key_size: usize,
     /// Size of a value, for example 256, 4KiB or 1MiB
     #[arg(long, value_name = "SIZE", default_value = "256", value_parser = parse::size)]
     pub value_size: usize,
-    /// Number of distinct keys [default: 100k]
+    /// Number of distinct keys [default: 100k, or fewer for large values]
     #[arg(long, value_name = "N", value_parser = parse::count)]
     pub keys: Option<u64>,
     /// Use the keys in order, starting over after --keys; with --requests, --keys defaults to one

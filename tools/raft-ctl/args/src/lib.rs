@@ -360,7 +360,8 @@ pub enum Command {
     ///
     /// The benchmark also measures the limits of this host (the disk of the data directory and a
     /// loopback round trip) and reports the result relative to them. The keys that it writes start
-    /// with "bench:", and remain until you run `raft-ctl bench clean`.
+    /// with "bench:", and remain until you run `raft-ctl bench clean`. It doesn't start if it would
+    /// overwrite another program's key, or take over half of the store's free space.
     ///
     /// Ctrl-C prints the result so far, and exits with 130. --max-p99 measures several rates for
     /// --seconds each, and exits with 1 if none is within the limit. If most requests fail, the

@@ -132,7 +132,7 @@ pub(super) fn size(text: &str) -> Result<usize, String> {
 }
 
 /// Parses a rate or a list of rates. Commas between thousands make one number, unless no cluster
-/// could be that fast. A trailing comma makes a list.
+/// could be that fast, or it could be a list too. A trailing comma makes a list.
 pub(super) fn rates(text: &str) -> Result<RateList, String> {
     const MAX_GROUPED_RATE: u64 = 9_999_999;
     let items = text.strip_suffix(',').unwrap_or(text).split(',');
@@ -142,13 +142,14 @@ pub(super) fn rates(text: &str) -> Result<RateList, String> {
     let is_list =
         text.contains(',') && list.is_ok() && !items.clone().any(|it| it.starts_with('0'));
     match count(text) {
-        Ok(rate) if !is_list || rate <= MAX_GROUPED_RATE => {
-            Ok(RateList { rates: vec![rate as f64], is_ambiguous: is_list })
+        Ok(rate) if !is_list => Ok(RateList(vec![rate as f64])),
+        Ok(rate) if rate <= MAX_GROUPED_RATE => {
+            Err(format!("write {rate} for one rate, or end a list with a comma"))
         }
         Err(_) if list.is_ok() && !is_list => {
             Err("write the rates of a list as 1000 or 1k".to_owned())
         }
-        _ => Ok(RateList { rates: list?, is_ambiguous: false }),
+        _ => Ok(RateList(list?)),
     }
 }
 
@@ -221,16 +222,15 @@ mod tests {
     }
 
     #[test]
-    fn rate_with_commas_between_thousands_remains_one_number() {
-        let parse = |text| rates(text).map(|list| (list.rates, list.is_ambiguous)).ok();
-        assert_eq!(parse("20k"), Some((vec![20e3], false)));
-        assert_eq!(parse("20,000"), Some((vec![20e3], false)));
-        assert_eq!(parse("100,000,000"), Some((vec![1e8], false)));
-        assert_eq!(parse("125,500"), Some((vec![125_500.0], true)));
-        assert_eq!(parse("1,125,500"), Some((vec![1_125_500.0], true)));
-        assert_eq!(parse("125,500,"), Some((vec![125.0, 500.0], false)));
-        assert_eq!(parse("100,200,400"), Some((vec![100.0, 200.0, 400.0], false)));
-        assert_eq!(parse("500,1000,2k"), Some((vec![500.0, 1e3, 2e3], false)));
+    fn rate_with_commas_is_one_number_or_a_list_but_never_a_guess() {
+        let parse = |text| rates(text).map(|list| list.0).ok();
+        assert_eq!(parse("20k"), Some(vec![20e3]));
+        assert_eq!(parse("20,000"), Some(vec![20e3]));
+        assert_eq!(parse("100,000,000"), Some(vec![1e8]));
+        assert_eq!((parse("125,500"), parse("1,125,500")), (None, None));
+        assert_eq!(parse("125,500,"), Some(vec![125.0, 500.0]));
+        assert_eq!(parse("100,200,400"), Some(vec![100.0, 200.0, 400.0]));
+        assert_eq!(parse("500,1000,2k"), Some(vec![500.0, 1e3, 2e3]));
         for invalid in ["", ",", "1,,2", "5,0", "1,000,2,000", "1,050,2,050", "1k,x"] {
             assert_eq!(parse(invalid), None, "{invalid}");
         }

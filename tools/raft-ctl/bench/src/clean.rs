@@ -1,20 +1,16 @@
 //! `bench clean`: deletes the keys that benchmarks have written.
 
-use raft_client::{Client, ClientError, Options, Record};
+use raft_client::{Client, ClientError, Record};
 use raft_ctl_core::context::Context;
-use raft_ctl_core::diagnose;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
 use raft_ctl_core::output::{self, Output};
 use raft_ctl_core::progress::Progress;
-use raft_state::kv::{Action, MAX_RANGE_KEYS, Scan, TransactionBuilder};
-use raft_wire::Consistency;
+use raft_state::kv::{Action, TransactionBuilder};
 use serde::Serialize;
 
+use super::footprint::{KEYS_PER_PAGE, is_from_benchmark, scan_pages};
 use super::plan::KEY_PREFIX;
-
-/// The scan page size, which is the maximum number of keys that one transaction may delete.
-const KEYS_PER_PAGE: u32 = MAX_RANGE_KEYS as u32;
 
 /// The result, as `--json` prints it.
 #[derive(Serialize)]
@@ -36,15 +32,13 @@ pub(super) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError>
     let dry_run = context.global.dry_run;
     let mut summary =
         CleanSummary { v: output::JSON_VERSION, outcome: "ok", dry_run, deleted: 0, kept: 0 };
-    let options = Options { consistency: Consistency::Linearizable, ..context.client_options() };
-    let result =
-        delete_bench_keys(&mut Client::from_setup(options.with_auth(&context.auth)), &mut summary);
+    let result = delete_bench_keys(context, &mut summary);
     let deleted_keys = output::pluralize(summary.deleted, "key", "keys");
     if let Err(error) = result {
         let is_partial = summary.deleted > 0 && !dry_run;
         let detail = is_partial
             .then(|| format!("deleted {deleted_keys} so far; run the command again for the rest"));
-        return Err(diagnose::to_cli_error(&error, context).details(detail));
+        return Err(error.details(detail));
     }
     if out.is_json() {
         return out.print_json(&summary).map(|()| Exit::Success);
@@ -53,37 +47,27 @@ pub(super) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError>
     if summary.kept > 0 {
         let unrelated_keys = output::pluralize(summary.kept, "key", "keys");
         out.print_line(format!(
-            "kept {unrelated_keys} under {} that no benchmark writes",
+            "kept {unrelated_keys} under {} that no benchmark has written",
             output::quote(KEY_PREFIX)
         ))?;
     }
     Ok(Exit::Success)
 }
 
-fn delete_bench_keys(client: &mut Client, summary: &mut CleanSummary) -> Result<(), ClientError> {
+fn delete_bench_keys(context: &Context, summary: &mut CleanSummary) -> Result<(), CliError> {
     let mut progress = Progress::counter("keys");
-    let scan = Scan { prefix: KEY_PREFIX, limit: KEYS_PER_PAGE, keys_only: true, ..Scan::ALL };
-    let mut cursor = Some(Vec::new());
-    while let Some(from) = cursor {
-        let page = client.scan(&scan.next_page(&from))?.answer;
-        for adjacent_records in page.records.split(is_unrelated_key) {
+    scan_pages((&[], &[]), context, |client, records| {
+        let deleted_before = summary.deleted;
+        for adjacent_records in records.split(|record| !is_from_benchmark(record)) {
             if !summary.dry_run {
                 delete_range(client, adjacent_records)?;
             }
             summary.deleted += adjacent_records.len() as u64;
         }
-        summary.kept +=
-            page.records.iter().filter(|record| is_unrelated_key(record)).count() as u64;
+        summary.kept += records.len() as u64 - (summary.deleted - deleted_before);
         progress.set_position(summary.deleted);
-        cursor = page.cursor;
-    }
-    Ok(())
-}
-
-/// Whether the key doesn't have the form of a benchmark key: the prefix followed by digits.
-fn is_unrelated_key(record: &Record) -> bool {
-    let number = record.key.strip_prefix(KEY_PREFIX).unwrap_or_default();
-    number.is_empty() || !number.iter().all(u8::is_ascii_digit)
+        Ok(())
+    })
 }
 
 /// Deletes a run of adjacent keys with one range deletion.

@@ -8,6 +8,7 @@ use raft_client::{Client, ClientAuth, Endpoint, Options, resolve, survey_with};
 use raft_ctl_core::context::Context;
 use raft_ctl_core::diagnose;
 use raft_ctl_core::error::CliError;
+use raft_ctl_core::load_report::parse_field;
 use raft_model::{LogTime, NodeId};
 use raft_wire::Consistency;
 use serde::Serialize;
@@ -29,6 +30,8 @@ pub(super) struct TargetCluster {
     /// Whether the leader can hold a lease. `None` if it doesn't report this.
     pub(super) lease_reads: Option<bool>,
     pub(super) identity: Option<ClusterIdentity>,
+    /// How much more data the fullest node takes. `None` if no node reports this.
+    pub(super) free_data_bytes: Option<u64>,
     /// Whether permissions are enabled. `None` if the node doesn't say.
     pub(super) has_permissions: Option<bool>,
     /// The user that the benchmark has authenticated as.
@@ -99,6 +102,8 @@ impl TargetCluster {
             .leader()
             .and_then(|leader| supports_lease_reads(leader.node.id, &voter_ids, &counters));
         let identity = ClusterIdentity::from_view(&view);
+        let free_data_bytes =
+            counters.nodes.values().filter_map(|node| parse_field(node, "free_data_bytes")).min();
         drop(view);
         let is_debug_build =
             counters.nodes.keys().filter_map(|id| counters.flag(*id, "debug_build")).max();
@@ -116,6 +121,7 @@ impl TargetCluster {
             is_debug_build,
             lease_reads,
             identity,
+            free_data_bytes,
             has_permissions: users.as_ref().map(|users| users.answer.is_enabled),
             user: users.and_then(|users| users.answer.client),
             auth,

@@ -14,6 +14,7 @@ mod cluster;
 mod connection;
 mod counters;
 mod curve;
+mod footprint;
 mod interrupt;
 mod latency;
 mod ledger;
@@ -74,13 +75,10 @@ pub fn run(args: &BenchArgs, context: &Context, out: &mut Output) -> Result<Exit
             "note: this writes a file named -; for standard output, use /dev/stdout",
         );
     }
-    if let Some(list) = args.rate.as_ref().filter(|list| list.is_ambiguous) {
-        let rate = print::format_rounded(list.rates[0]);
-        output::print_note(&format!("note: {rate} is one rate; for a list, end it with a comma"));
-    }
     let plans = BenchPlan::for_each_run(args, context.consistency(), context.timeout())?;
     let cluster = TargetCluster::discover(&plans[0], context)?;
     let context = &cluster.context_with_all_members(context);
+    footprint::check(&plans, cluster.free_data_bytes, context)?;
     let limits = measure_limits(args, &cluster, context)?;
     let interrupt = InterruptHandler::install()?;
     let mut runner = BenchRunner {

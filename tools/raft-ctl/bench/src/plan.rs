@@ -11,12 +11,18 @@ use rand::{RngExt, SeedableRng};
 use rand_distr::{Distribution, Zipf};
 
 use super::timeline::LatencyKind;
-use super::values::{ValueGenerator, ValueTag};
+use super::values::{MIN_TAGGED_BYTES, ValueGenerator, ValueTag};
 
 /// The prefix of all keys.
 pub(super) const KEY_PREFIX: &[u8] = b"bench:";
 
 const DEFAULT_KEY_COUNT: u64 = 100_000;
+const DEFAULT_CLIENT_COUNT: u16 = 64;
+const DEFAULT_DEPTH: u16 = 32;
+
+/// The defaults are lower if they would exceed these sizes.
+const DEFAULT_DATA_BYTES: u64 = 32 << 20;
+const DEFAULT_BYTES_IN_FLIGHT: u64 = 8 << 20;
 
 /// A prime far larger than any key count. Multiplying by it scatters the hot keys across the key
 /// space.
@@ -57,6 +63,8 @@ pub(super) struct BenchPlan {
     /// The requests per second of an open loop, which sends on a fixed schedule. `None` for a
     /// closed loop, which sends a request whenever another one completes.
     pub(super) rate: Option<f64>,
+    /// Whether several rates up to that one are tried.
+    pub(super) is_search: bool,
     pub(super) read_ratio: f64,
     pub(super) thread_count: u16,
     /// Whether everything is read back at the end.
@@ -74,11 +82,14 @@ impl BenchPlan {
         timeout: Duration,
     ) -> Result<Vec<BenchPlan>, CliError> {
         let rates = match &args.rate {
-            Some(list) => list.rates.iter().copied().map(Some).collect(),
+            Some(list) => list.0.iter().copied().map(Some).collect(),
             None => vec![None],
         };
+        let default_clients = [requests_in_flight(args, 1, DEFAULT_CLIENT_COUNT)];
+        let client_counts =
+            if args.clients.is_empty() { &default_clients } else { &args.clients[..] };
         let runs =
-            args.clients.iter().flat_map(|clients| rates.iter().map(|rate| (*clients, *rate)));
+            client_counts.iter().flat_map(|clients| rates.iter().map(|rate| (*clients, *rate)));
         let has_one_result = args.max_p99.is_some() || args.histogram.is_some() || args.per_second;
         if has_one_result && runs.clone().count() > 1 {
             let message =
@@ -101,32 +112,31 @@ impl BenchPlan {
             Workload::Get | Workload::Scan => 1.0,
             Workload::Mixed => args.read_ratio,
         };
-        let keys_per_request = match args.operation {
-            Workload::Txn => args.txn_keys,
-            Workload::Scan => args.scan_keys,
-            _ => 1,
-        };
         let duration = match args.requests {
             Some(_) => MAX_RUN_DURATION,
             None => args.seconds,
         };
+        // All runs have the same depth.
+        let most_clients = args.clients.iter().copied().fold(client_count, u16::max);
+        let default_depth = requests_in_flight(args, most_clients, DEFAULT_DEPTH);
         let plan = BenchPlan {
             workload: args.operation,
             client_count,
-            pipeline_depth: args.depth,
+            pipeline_depth: args.depth.unwrap_or(default_depth),
             key_bytes: args.key_size,
             value_bytes: args.value_size,
             key_count,
             zipf: args.zipf,
             is_sequential: args.sequential,
             is_preload: false,
-            keys_per_request: u64::from(keys_per_request).min(key_count) as u32,
+            keys_per_request: keys_per_request(args).min(key_count) as u32,
             watcher_count: if args.operation == Workload::Watch { args.watchers } else { 0 },
             uses_sessions: args.session,
             request_count: args.requests,
             duration,
             warm_up: args.warm_up,
             rate,
+            is_search: args.max_p99.is_some(),
             read_ratio,
             thread_count: args.threads.min(client_count),
             verifies_writes: args.check,
@@ -147,8 +157,8 @@ impl BenchPlan {
             let message = format!("with --session, --depth may be at most {SESSION_WINDOW}");
             return Err(CliError::usage(message));
         }
-        if self.watcher_count > 0 && self.value_bytes < ValueTag::BYTES {
-            let message = format!("watch needs a --value-size of at least {}", ValueTag::BYTES);
+        if self.watcher_count > 0 && self.value_bytes < MIN_TAGGED_BYTES {
+            let message = format!("watch needs a --value-size of at least {MIN_TAGGED_BYTES}");
             return Err(CliError::usage(message).hint("each value carries the time of its put"));
         }
         // A transaction contains each key twice: in a condition and in a put.
@@ -181,6 +191,17 @@ impl BenchPlan {
     /// Whether the keys are written before the measurement.
     pub(super) fn needs_preload(&self) -> bool {
         matches!(self.workload, Workload::Get | Workload::Mixed | Workload::Scan)
+    }
+
+    /// An upper bound of how many keys the run writes.
+    pub(super) fn max_put_count(&self) -> u64 {
+        if self.needs_preload() || self.is_search {
+            return u64::MAX;
+        }
+        let seconds = (self.warm_up + self.duration).as_secs_f64();
+        let by_rate = self.rate.map_or(u64::MAX, |rate| (rate * seconds).ceil() as u64);
+        let by_count = self.request_count.filter(|_| self.warm_up.is_zero()).unwrap_or(u64::MAX);
+        by_rate.min(by_count).saturating_mul(self.keys_per_request.into())
     }
 
     pub(super) fn has_writes(&self) -> bool {
@@ -225,12 +246,31 @@ fn key_digits(key_count: u64) -> usize {
     (key_count - 1).to_string().len()
 }
 
+fn keys_per_request(args: &BenchArgs) -> u64 {
+    match args.operation {
+        Workload::Txn => args.txn_keys.into(),
+        Workload::Scan => args.scan_keys.into(),
+        _ => 1,
+    }
+}
+
+fn record_bytes(args: &BenchArgs) -> u64 {
+    (args.key_size.saturating_add(args.value_size) as u64).max(1)
+}
+
+/// How many requests each of `client_count` clients keeps in flight by default, up to `max`.
+fn requests_in_flight(args: &BenchArgs, client_count: u16, max: u16) -> u16 {
+    let count = DEFAULT_BYTES_IN_FLIGHT / record_bytes(args) / keys_per_request(args);
+    (count / u64::from(client_count)).clamp(1, max.into()) as u16
+}
+
 /// Without `--keys`, a fixed number of sequential writes gets one key per put.
 fn default_key_count(args: &BenchArgs) -> u64 {
     match (args.requests.filter(|_| args.sequential), args.operation) {
         (Some(requests), Workload::Put | Workload::Watch) => requests,
         (Some(requests), Workload::Txn) => requests.saturating_mul(args.txn_keys.into()),
-        _ => DEFAULT_KEY_COUNT,
+        _ => (DEFAULT_DATA_BYTES / record_bytes(args))
+            .clamp(keys_per_request(args), DEFAULT_KEY_COUNT),
     }
 }
 
@@ -244,6 +284,10 @@ fn check_sizes(args: &BenchArgs, key_count: u64) -> Result<(), CliError> {
     let max_key_size = MAX_KEY_BYTES as usize;
     if args.key_size > max_key_size {
         return Err(CliError::usage(format!("--key-size may be at most {max_key_size}")));
+    }
+    if args.value_size == 0 {
+        return Err(CliError::usage("--value-size must be at least 1")
+            .hint("the benchmark recognizes its keys by their values"));
     }
     if args.value_size > MAX_COMMAND_BYTES / 2 {
         let max_value_size = MAX_COMMAND_BYTES / 2;
@@ -350,10 +394,26 @@ pub(super) mod tests {
 
     #[test]
     fn keys_and_values_have_requested_sizes() {
-        let plan = parse_plan("put --key-size 20 --value-size 3 --keys 1000").unwrap();
+        let plan = parse_plan("put --key-size 20 --value-size 17 --keys 1000").unwrap();
         let mut generator = DataGenerator::new(&plan, 7);
         let (key, value) = generator.key_value(42, ValueTag(0x0403_0201));
-        assert_eq!((key, value), (&b"bench:00000000000042"[..], &[1, 2, 3][..]));
+        assert_eq!((key, value.len()), (&b"bench:00000000000042"[..], 17));
+        assert_eq!(value[..3], [1, 2, 3]);
+    }
+
+    #[test]
+    fn defaults_shrink_for_large_requests() {
+        for (arguments, expected) in [
+            ("put", (64, 32, 100_000)),
+            ("get --value-size 4KiB", (64, 31, 8160)),
+            ("put --value-size 1MiB", (7, 1, 31)),
+            ("put --value-size 1MiB --clients 2", (2, 3, 31)),
+            ("put --value-size 1MiB --clients 90 --depth 5 --keys 70", (90, 5, 70)),
+            ("scan --value-size 1MiB", (1, 1, 100)),
+        ] {
+            let plan = parse_plan(arguments).unwrap();
+            assert_eq!((plan.client_count, plan.pipeline_depth, plan.key_count), expected);
+        }
     }
 
     /// How often each key is drawn, the most frequent first.
@@ -415,7 +475,7 @@ pub(super) mod tests {
         for (arguments, reason) in [
             ("scan --session", "only reads"),
             ("put --session --depth 1025", "at most 1024"),
-            ("watch --value-size 7", "at least 8"),
+            ("watch --value-size 15", "at least 16"),
             ("put --clients 1,2 --max-p99 1s", "one --clients"),
             ("txn --txn-keys 8 --value-size 1MiB", "at most 7"),
         ] {

@@ -3,6 +3,9 @@
 //! A value is its tag, followed by fixed random bytes XOR a 64-bit mask derived from the tag. So a
 //! compressor finds no repetition within a value or between values, and a new value costs no more
 //! than a copy, which is far less than drawing each byte from a random number generator.
+//!
+//! That also tells a benchmark's values from those of other programs. Values that are too short to
+//! show it all have the same tag.
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -10,6 +13,9 @@ use rand::{RngExt, SeedableRng};
 /// 2^64 / the golden ratio. It is odd, so multiplication by it maps distinct numbers to distinct
 /// numbers.
 const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
+
+/// A tag, and a word that follows from it.
+pub(super) const MIN_TAGGED_BYTES: usize = 2 * ValueTag::BYTES;
 
 /// The leading bytes of a value, which identify the write and determine the remaining bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -51,6 +57,7 @@ impl ValueGenerator {
     }
 
     pub(super) fn value(&mut self, tag: ValueTag) -> &[u8] {
+        let tag = if self.value_bytes < MIN_TAGGED_BYTES { ValueTag(MULTIPLIER) } else { tag };
         let difference = self.mask ^ tag.mask();
         self.mask ^= difference;
         for word in &mut self.words {
@@ -59,6 +66,13 @@ impl ValueGenerator {
         self.words[0] = tag.0.to_le_bytes();
         &self.words.as_flattened()[..self.value_bytes]
     }
+}
+
+/// Whether a [`ValueGenerator`] has made this value. An empty one may be a Redis collection.
+pub(super) fn is_generated(value: &[u8]) -> bool {
+    let start = &value[..value.len().min(MIN_TAGGED_BYTES)];
+    let tag = ValueTag::from_value(start).unwrap_or(ValueTag(0));
+    !start.is_empty() && ValueGenerator::new(start.len()).value(tag) == start
 }
 
 #[cfg(test)]
@@ -75,6 +89,17 @@ mod tests {
             for sequence in generator.value(tag)[ValueTag::BYTES..].windows(6) {
                 assert!(sequences.insert(sequence.to_vec()), "{tag:?}");
             }
+        }
+    }
+
+    #[test]
+    fn generated_values_are_told_from_others() {
+        assert!(!is_generated(b""));
+        // Later releases must recognize the values of this one.
+        assert!(is_generated(&(0x61da_6f3d_c380_d507_u128 << 64).to_le_bytes()));
+        for size in 1..50 {
+            assert!(is_generated(ValueGenerator::new(size).value(ValueTag(7))), "{size}");
+            assert!(!is_generated(&vec![b'x'; size]) && !is_generated(&vec![0; size]), "{size}");
         }
     }
 

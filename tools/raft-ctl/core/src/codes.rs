@@ -161,7 +161,7 @@ codes! {
     PermissionDenied "permission_denied" SafetyCheck "refused"
         "The user lacks the required permission."
     InUse "in_use" SafetyCheck "error"
-        "A node is using the data directory; nothing was changed."
+        "A node uses the data directory, or another program a key of `bench`; nothing was changed."
     NotLost "not_lost" SafetyCheck "error"
         "A majority has survived, or a supposedly lost node responds; nothing was changed."
     RotationUnsafe "rotation_unsafe" SafetyCheck "error"

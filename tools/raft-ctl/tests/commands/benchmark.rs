@@ -20,7 +20,7 @@ fn reads_count_received_bytes_and_misses() {
     for (behavior, args, misses, bytes_per_read) in [
         (NodeBehavior::MemoryFull, "get", 20.0, 0.0),
         (NodeBehavior::MemoryFull, "scan", 20.0, 0.0),
-        (NodeBehavior::Healthy, "get --value-size 0", 0.0, 0.0),
+        (NodeBehavior::Healthy, "get --value-size 1", 0.0, 1.0),
         (NodeBehavior::Healthy, "get --value-size 7", 0.0, 7.0),
         (NodeBehavior::Healthy, "scan --value-size 7 --scan-keys 2", 0.0, 14.0),
     ] {
@@ -129,9 +129,23 @@ fn list_keeps_the_results_before_a_failure() {
 }
 
 #[test]
-fn rate_that_looks_like_a_list_is_explained() {
+fn rate_that_looks_like_a_list_is_rejected() {
     let cluster = FakeCluster::start(NodeBehavior::Healthy);
-    let output = bench(&cluster, "put --rate 100,200 --requests 5 --json");
-    assert_eq!(number(&output, "rate"), 100_200.0);
-    assert!(output.stderr.contains("100,200 is one rate"), "{output:?}");
+    bench(&cluster, "put --rate 100,200").expect_code(2).expect_stderr("write 100200 for one rate");
+}
+
+#[test]
+fn keys_of_other_programs_are_neither_overwritten_nor_deleted() {
+    for value_size in [1, 15, 16, 256] {
+        let cluster = FakeCluster::start(NodeBehavior::Healthy);
+        let load = format!("put --keys 5 --sequential --requests 5 --value-size {value_size}");
+        cluster.run_ok("put bench:42 mine");
+        bench(&cluster, &load).expect_code(0);
+        bench(&cluster, &load).expect_code(0);
+        cluster.run_ok("put bench:0000000001 mine");
+        bench(&cluster, &load).expect_code(6).expect_stderr("overwrite \"bench:0000000001\"");
+        bench(&cluster, "get --keys 1 --requests 1").expect_code(0);
+        assert!(cluster.run_ok("bench clean").starts_with("deleted 4 keys\nkept 2 keys"));
+        assert_eq!(cluster.run_ok("export").matches("mine").count(), 2);
+    }
 }

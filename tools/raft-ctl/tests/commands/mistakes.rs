@@ -55,6 +55,7 @@ fn options_of_other_programs_get_a_tip() {
         ("-e http://db1:3111 get k", "it is a URL"),
         ("-c - get k", "-c /dev/stdin"),
         ("bench get -n 1000", "use --requests"),
+        ("bench put --duration 5s", "use --seconds"),
         ("bench put -c 50", "use --clients"),
         ("scan -n 10", "use --limit"),
     ] {
