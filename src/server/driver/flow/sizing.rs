@@ -104,9 +104,11 @@ impl Sizer {
     pub(super) fn on_delivery(&mut self, delivery: Delivery) {
         self.round = self.round.max(delivery);
         self.periods[0] = self.periods[0].max(delivery);
-        let Delivery { latency, backlog, .. } = delivery;
+        let Delivery { latency, backlog, pause } = delivery;
         // If the base latency rises far under load, the window shrinks until this measures it again.
-        if backlog.min(self.min_limit()) == backlog || backlog.entries == 1 {
+        let is_nearly_empty = backlog.min(self.min_limit()) == backlog || backlog.entries == 1;
+        // Writes that are applied together have met the same sync, and count as one sample.
+        if is_nearly_empty && !pause.is_zero() {
             self.base_latency = std::mem::replace(&mut self.latest_base_sample, latency);
         }
         self.base_latency = self.base_latency.min(latency);
