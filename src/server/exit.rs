@@ -102,6 +102,11 @@ impl ExitReason {
         matches!(self, ExitReason::DiskStalled(_) | ExitReason::ShutdownTimedOut)
     }
 
+    /// Whether a missing or replaced file can be the cause.
+    pub(crate) const fn is_file_error(&self) -> bool {
+        matches!(self, ExitReason::Disk(_) | ExitReason::Corrupt(_) | ExitReason::Configuration(_))
+    }
+
     /// The exit code of the process.
     #[must_use]
     pub fn code(&self) -> u8 {

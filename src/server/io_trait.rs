@@ -39,6 +39,11 @@ pub trait Io {
         None
     }
 
+    /// How long the event loop has waited with nothing to do. A pause of the process doesn't count.
+    fn idle_time(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// Returns 128 random bits.
     fn random(&mut self) -> u128;
 

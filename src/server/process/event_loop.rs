@@ -104,6 +104,8 @@ pub(super) struct SystemIo {
     recorder: EventRecorder,
     /// The scheduler statistics of the event loop thread.
     schedstat_file: Option<File>,
+    /// How long the event loop has had nothing to do.
+    idle_time: Duration,
 }
 
 /// Creates the loop's event sources and the server's I/O interface. Moves the monitoring server
@@ -130,9 +132,16 @@ pub(super) fn create_resources(
     signals.register(&registry, SIGNALS_TOKEN).map_err(system_error("signals"))?;
     let http = registry.try_clone().and_then(|registry| http.move_to(registry));
     let http = http.map_err(system_error("to listen"))?;
-    let (origin, threads, schedstat_file) = (time_since_boot(), None, None);
-    let system_io =
-        SystemIo { origin, registry, listeners, report_sender, threads, recorder, schedstat_file };
+    let system_io = SystemIo {
+        origin: time_since_boot(),
+        registry,
+        listeners,
+        report_sender,
+        threads: None,
+        recorder,
+        schedstat_file: None,
+        idle_time: Duration::ZERO,
+    };
     let memory_sampler = MemorySampler::default();
     let resources = LoopResources {
         poll,
@@ -160,7 +169,7 @@ impl EventLoop {
         // Signals that arrived during startup may already have been read, in which case they
         // trigger no event.
         let mut result = self.handle_signals();
-        let exit = loop {
+        let mut exit = loop {
             if let Err(exit) = result {
                 break exit;
             }
@@ -169,6 +178,9 @@ impl EventLoop {
             let iteration = catch_unwind(AssertUnwindSafe(|| self.run_iteration(&mut events)));
             result = iteration.unwrap_or_else(|_| Err(ExitReason::Panic(PANIC_MESSAGE.to_owned())));
         };
+        if let Some(watcher) = &self.directory_watcher {
+            exit = watcher.explain_exit(exit, self.server.join_policy().is_auto_join_enabled());
+        }
         self.resources.signals.stopping_notifier()(&exit);
         let (_, term) = self.server.logger.role_and_term();
         self.resources.signals.notify_not_leader(term);
@@ -240,10 +252,17 @@ impl EventLoop {
         let max_sleep = self.server.config().cluster.election_timeout / 4;
         let timeout = timeouts.into_iter().flatten().fold(max_sleep, Duration::min);
         let poll_timeout = self.resources.timer.prepare_wait(timeout)?;
+        let started_at = time_since_boot();
         match self.resources.poll.poll(events, Some(poll_timeout)) {
-            Err(error) if error.kind() != io::ErrorKind::Interrupted => Err(error),
-            _ => Ok(timeout),
+            Ok(()) => {
+                self.server.io().idle_time +=
+                    time_since_boot().saturating_sub(started_at).min(timeout)
+            }
+            // The wait ends like this if the process was stopped or frozen, so it wasn't idle.
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
         }
+        Ok(timeout)
     }
 
     /// Waits for an event or a deadline, and lets the server handle it.

@@ -45,6 +45,10 @@ impl Io for SystemIo {
         Some(ThreadTime { cpu_time: next_duration()?, run_queue_time: next_duration()? })
     }
 
+    fn idle_time(&self) -> Duration {
+        self.idle_time
+    }
+
     fn random(&mut self) -> u128 {
         rand::random()
     }

@@ -4,9 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use raft_test_cluster::harness::{
-    Cluster, ClusterSpec, copy_directory, data_files, run, wait_until,
-};
+use raft_test_cluster::harness::{Cluster, ClusterSpec, copy_directory, run};
 use rustix::process::Signal;
 
 /// Applies `modify` to the data directory of a running node. The node must exit.
@@ -14,8 +12,6 @@ use rustix::process::Signal;
 fn assert_exits_after(modify: impl FnOnce(&mut Cluster, &Path)) {
     let mut cluster = Cluster::start(&ClusterSpec::SINGLE_NODE);
     cluster.client().put_until_acked("greeting", "hello");
-    // If the node is just creating a file, it notices the loss as a disk error instead.
-    wait_until("both spare segments", || data_files(&cluster, 1, "log", "tmp").len() == 2);
     let directory = cluster.data_directory(1);
     modify(&mut cluster, &directory);
     let reason = format!("{} was deleted, moved or replaced", directory.display());
@@ -29,6 +25,14 @@ fn node_exits_when_its_directory_is_deleted() {
         let trash = cluster.directory().join("trash");
         fs::rename(directory, &trash).expect("failed to move the directory");
         fs::remove_dir_all(trash).expect("failed to remove the directory");
+    });
+}
+
+#[test]
+fn loss_is_reported_even_if_a_file_operation_fails_first() {
+    assert_exits_after(|cluster, directory| {
+        fs::rename(directory, cluster.directory().join("moved")).expect("failed to move it");
+        cluster.try_ctl("snapshot trigger --timeout 1s");
     });
 }
 
