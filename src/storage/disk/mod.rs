@@ -11,6 +11,7 @@
 //!   even if a later sync succeeds.
 //! - A process exit loses no writes, but the page cache may then hold data that isn't on disk.
 
+pub(super) mod aligned;
 pub(super) mod durable;
 pub(super) mod file_system;
 pub(super) mod io_cause;

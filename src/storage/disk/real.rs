@@ -10,6 +10,7 @@ use std::time::Duration;
 use rustix::fs::{Advice, OFlags, fcntl_getfl, fcntl_setfl};
 use rustix::io::{pread, retry_on_intr};
 
+use super::aligned::{ALIGNMENT, aligned_slice, start_aligned};
 use super::mapping::FileMapping;
 use super::preallocation::reserve_for_overwrite;
 use super::sync::{sync_all, sync_data};
@@ -43,7 +44,7 @@ pub struct RealLock {
 }
 
 /// The bounds for the alignment of `O_DIRECT` reads. Linux supports sectors of up to 64 KiB.
-const MIN_DIRECT_ALIGNMENT: u64 = 4 << 10;
+const MIN_DIRECT_ALIGNMENT: u64 = ALIGNMENT as u64;
 const MAX_DIRECT_ALIGNMENT: u64 = 64 << 10;
 
 /// Locking is retried, because a process that only checks whether a directory is in use holds the
@@ -261,14 +262,15 @@ impl DiskFile for RealFile {
 }
 
 fn write_direct(file: &File, offset: u64, bytes: &[u8]) -> io::Result<()> {
-    let alignment = MIN_DIRECT_ALIGNMENT as usize;
-    let mut buffer: Vec<u8> = Vec::with_capacity(alignment + bytes.len());
-    let padding = buffer.as_ptr().align_offset(alignment);
-    buffer.resize(padding, 0);
-    buffer.extend_from_slice(bytes);
+    if !bytes.as_ptr().addr().is_multiple_of(ALIGNMENT) {
+        let mut buffer = Vec::new();
+        let padding = start_aligned(&mut buffer, bytes.len());
+        buffer.extend_from_slice(bytes);
+        return write_direct(file, offset, &buffer[padding..]);
+    }
     let flags = fcntl_getfl(file)?;
     fcntl_setfl(file, flags | OFlags::DIRECT)?;
-    let result = file.write_all_at(&buffer[padding..], offset);
+    let result = file.write_all_at(bytes, offset);
     fcntl_setfl(file, flags)?;
     result
 }
@@ -327,12 +329,7 @@ impl DirectReader {
         let skip = (offset - start) as usize;
         let needed_len = skip + buffer.len();
         let length = needed_len.next_multiple_of(self.alignment);
-        // A `Vec` may start at any address, so allocate enough slack to align it.
-        if scratch.len() < length + self.alignment {
-            scratch.resize(length + self.alignment, 0);
-        }
-        let padding = scratch.as_ptr().align_offset(self.alignment);
-        let sectors = &mut scratch[padding..padding + length];
+        let sectors = aligned_slice(&mut scratch, length, self.alignment);
         let mut filled_len = 0;
         while filled_len < needed_len {
             match file.read_at(&mut sectors[filled_len..], start + filled_len as u64) {

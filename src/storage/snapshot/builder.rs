@@ -6,10 +6,11 @@ use std::path::PathBuf;
 use raft_model::SnapshotId;
 
 use super::encoder::{SnapshotEncoder, SourceState};
-use super::format::SnapshotHeader;
+use super::format::{CHUNK_BYTES, SnapshotHeader};
 use super::reader::{SnapshotFile, SnapshotReader};
 use super::{SnapshotFileError, SnapshotSource};
 use crate::directory::layout::DirectoryLayout;
+use crate::disk::aligned::start_aligned;
 use crate::disk::durable::sync_parent;
 use crate::threads::shared::SharedStorage;
 use crate::{AccessMode, Disk, DiskFile, StorageError};
@@ -28,7 +29,7 @@ pub(super) struct SnapshotBuilder<D: Disk> {
     /// The length of the file so far.
     written_bytes: u64,
     encoder: SnapshotEncoder,
-    /// Encoded bytes that aren't written yet.
+    /// Kept between the steps for its allocation.
     buffer: Vec<u8>,
 }
 
@@ -87,7 +88,7 @@ impl<D: Disk> SnapshotBuilder<D> {
             encoder,
             buffer: header_bytes,
         };
-        let result = builder.flush(shared);
+        let result = builder.flush(shared, 0);
         builder.abort_if_no_space(shared, result)?;
         Ok(builder)
     }
@@ -155,9 +156,12 @@ impl<D: Disk> SnapshotBuilder<D> {
     /// Writes approximately `budget` bytes. Returns `true` once the entire file is written and
     /// synced.
     fn write_step(&mut self, shared: &SharedStorage<D>, budget: u64) -> Result<bool, StorageError> {
+        // The last piece of the source may exceed the budget.
+        let start =
+            start_aligned(&mut self.buffer, 2 * budget.min(STEP_BYTES) as usize + CHUNK_BYTES);
         let mut state = SourceState::Ready;
         while state == SourceState::Ready
-            && (self.buffer.len() as u64) < budget.max(1)
+            && ((self.buffer.len() - start) as u64) < budget.max(1)
             && let BuildPhase::Writing(source) = &mut self.phase
         {
             state = self.encoder.encode_chunks(source.as_mut(), &mut self.buffer);
@@ -167,7 +171,7 @@ impl<D: Disk> SnapshotBuilder<D> {
             self.check_source()?;
             self.encoder.encode_footer(&mut self.buffer);
         }
-        self.flush(shared)?;
+        self.flush(shared, start)?;
         if is_finished {
             let map_error =
                 StorageError::disk_or_no_space("sync", &self.temp_path, self.written_bytes);
@@ -188,18 +192,17 @@ impl<D: Disk> SnapshotBuilder<D> {
         Ok(())
     }
 
-    /// Writes the buffer to the device. From the page cache, it would get there in one long burst,
+    /// Writes the buffer from `start` on to the device. From the page cache, it would get there in one long burst,
     /// which the log would have to wait for. The verification must read from the device, too.
-    fn flush(&mut self, shared: &SharedStorage<D>) -> Result<(), StorageError> {
-        let bytes = self.buffer.len() as u64;
+    fn flush(&mut self, shared: &SharedStorage<D>, start: usize) -> Result<(), StorageError> {
+        let bytes = (self.buffer.len() - start) as u64;
         if bytes == 0 {
             return Ok(());
         }
         shared.check_space(&shared.layout.snapshots, bytes)?;
         let map_error = StorageError::disk_or_no_space("write", &self.temp_path, bytes);
-        self.file.write_through(self.written_bytes, &self.buffer).map_err(map_error)?;
+        self.file.write_through(self.written_bytes, &self.buffer[start..]).map_err(map_error)?;
         self.written_bytes += bytes;
-        self.buffer.clear();
         Ok(())
     }
 

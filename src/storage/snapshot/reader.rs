@@ -14,6 +14,7 @@ use super::format::{
     decode_chunk, header_length,
 };
 use super::{PayloadError, SnapshotFileError};
+use crate::disk::aligned::{ALIGNMENT, aligned_slice};
 use crate::disk::page::{PAGE_BYTES, PageError};
 use crate::{AccessMode, Disk, DiskFile, StorageError};
 
@@ -246,10 +247,10 @@ impl<D: Disk> SnapshotReader<D> {
             position => (position + chunk_count * CHUNK_BYTES as u64).min(layout.footer_offset()),
         };
         let mut buffer = std::mem::take(&mut self.buffer);
-        buffer.resize((end - self.position) as usize, 0);
+        let bytes = aligned_slice(&mut buffer, (end - self.position) as usize, ALIGNMENT);
         let read_result =
-            read_exact_at(&self.snapshot.file, &self.snapshot.path, self.position, &mut buffer)?;
-        let result = read_result.and_then(|()| self.process_sections(&buffer, visit));
+            read_exact_at(&self.snapshot.file, &self.snapshot.path, self.position, bytes)?;
+        let result = read_result.and_then(|()| self.process_sections(bytes, visit));
         self.buffer = buffer;
         Ok(result.map(|()| self.position == layout.file_bytes()))
     }
