@@ -23,6 +23,7 @@ const TAG_PEER_STATE: u8 = 73;
 const TAG_DATA_AGE: u8 = 74;
 const TAG_CERTIFICATES: u8 = 75;
 const TAG_BOOTSTRAP: u8 = 76;
+const TAG_CLOCK_OFFSETS: u8 = 77;
 
 /// What follows `TAG_ARCHIVE`.
 const ARCHIVE_RESERVED: [u8; 17] = [0; 17];
@@ -89,6 +90,9 @@ pub enum AdminRequest {
         /// Whether only to ask if the node would agree.
         is_dry_run: bool,
     },
+    /// Gets the [`ClockOffsets`](raft_model::ClockOffsets) of the entries that the node has applied.
+    #[doc(hidden)]
+    ClockOffsets,
 }
 
 /// An action for which a client wants to check its permission.
@@ -169,6 +173,7 @@ impl AdminRequest {
                 out.put_u8(TAG_BOOTSTRAP);
                 out.put_bool(*is_dry_run);
             }
+            AdminRequest::ClockOffsets => out.put_u8(TAG_CLOCK_OFFSETS),
             AdminRequest::Clients => out.put_u8(TAG_CLIENTS),
             AdminRequest::ObservedAddresses => out.put_u8(TAG_OBSERVED_ADDRESSES),
             AdminRequest::AnnounceGate(announcement) => {
@@ -213,6 +218,7 @@ impl AdminRequest {
                 AdminRequest::Certificates { with_clients: reader.bool("whether to list clients")? }
             }
             TAG_BOOTSTRAP => AdminRequest::Bootstrap { is_dry_run: reader.bool("dry run")? },
+            TAG_CLOCK_OFFSETS => AdminRequest::ClockOffsets,
             TAG_CLIENTS => AdminRequest::Clients,
             TAG_OBSERVED_ADDRESSES => AdminRequest::ObservedAddresses,
             TAG_ANNOUNCE_GATE => AdminRequest::AnnounceGate(GateAnnouncement::decode(&mut reader)?),
@@ -274,7 +280,8 @@ mod tests {
             requests.chain([AdminRequest::ArchiverReport(status), AdminRequest::PeerState]);
         let requests = requests
             .chain([AdminRequest::DataAge, AdminRequest::Certificates { with_clients: true }]);
-        let requests = requests.chain([AdminRequest::Bootstrap { is_dry_run: true }]);
+        let requests = requests
+            .chain([AdminRequest::Bootstrap { is_dry_run: true }, AdminRequest::ClockOffsets]);
         for request in requests.chain([None, Some("info,wire=debug"), Some("")].map(log_levels)) {
             let mut bytes = Vec::new();
             request.encode(&mut bytes);

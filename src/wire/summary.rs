@@ -285,6 +285,7 @@ impl MessageSummary {
             Ok(AdminRequest::DataAge) => "data_age",
             Ok(AdminRequest::Certificates { .. }) => "certificates",
             Ok(AdminRequest::Bootstrap { .. }) => "bootstrap",
+            Ok(AdminRequest::ClockOffsets) => "clock_offsets",
             Ok(AdminRequest::AnnounceGate(_)) => "roster",
             Err(_) => return summary,
         };

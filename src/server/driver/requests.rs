@@ -171,6 +171,7 @@ impl Driver {
             AdminRequest::DataAge => {
                 replica.data_age(consensus, consensus.arrival_time())?.encode()
             }
+            AdminRequest::ClockOffsets => replica.clock_offsets().encode(),
             AdminRequest::AuditReport(records) => {
                 access.record_gate_report(consensus.outbox(), clients, replica, client, records);
                 Vec::new()

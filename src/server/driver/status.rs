@@ -1,6 +1,7 @@
 //! Collects status, health and metrics from all components of the `Driver`, without modifying them.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use raft_consensus::{RoleKind, VoterCount, is_quorum};
 use raft_model::events::{HealthCode, OverloadedResource};
@@ -62,6 +63,8 @@ pub struct Metrics {
     pub shed_writes: u64,
     /// The resource that is too slow for the requests, if this node is overloaded.
     pub overloaded_resource: Option<OverloadedResource>,
+    /// The total duration of the executor's jobs.
+    pub executor_time: Duration,
     /// How often the node has seen a new leader, or the same leader in a new term.
     pub leader_changes: u64,
     /// The requests and logins that this node has rejected.
@@ -285,6 +288,7 @@ impl Driver {
                 let problem = self.clients.overload_problem(self.consensus.now());
                 problem.map(|_| OverloadedResource::Network)
             }),
+            executor_time: self.execution.busy_time(),
             leader_changes: self.members.leader_changes(),
             local_rejections: audit.local_rejections.clone(),
             gate_rejections: audit.gate_rejections.clone(),

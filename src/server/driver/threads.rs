@@ -118,8 +118,10 @@ impl Driver {
     }
 
     fn on_machine_job_done(&mut self, report: JobReport) {
+        let busy_before = self.execution.busy_time();
         match self.execution.on_machine_job_done(self.consensus.outbox(), &self.replica, report) {
             Ok(Some(MachineResult::Applied { state, batches, run })) => {
+                self.snapshots.record_apply_time(self.execution.busy_time() - busy_before);
                 self.on_applied_by_job(state, &batches, &run);
             }
             Ok(Some(MachineResult::Queried(responses))) => {

@@ -116,7 +116,8 @@ impl<I: Io> Server<I> {
     fn format_loop_time(&mut self) -> String {
         let Some(time) = self.io.thread_time() else { return String::new() };
         let (cpu, wait) = (time.cpu_time.as_secs_f64(), time.run_queue_time.as_secs_f64());
-        format!("loop_cpu_seconds={cpu}\nloop_wait_seconds={wait}\n")
+        let active = self.io.now().since(Time::ZERO + self.io.idle_time()).as_secs_f64();
+        format!("loop_cpu_seconds={cpu}\nloop_wait_seconds={wait}\nloop_active_seconds={active}\n")
     }
 
     /// Formats the request totals, followed by the clients with the highest load since the last
@@ -268,6 +269,7 @@ fn format_totals(metrics: &Metrics) -> String {
     for (id, peer) in &metrics.peers {
         lines += &format_sum("heartbeat", &format!("_{id}"), &peer.round_trips);
     }
+    lines += &format!("executor_seconds={}\n", metrics.executor_time.as_secs_f64());
     if let Some(best) = metrics.sync_latency.lowest_bound() {
         lines += &format!("best_sync_seconds={}\n", best.as_secs_f64());
     }

@@ -116,6 +116,9 @@ fn authorize_query(
             AdminRequest::LogLevels { .. } => {
                 authorize_intent(requester, &IntendedAction::SetLogLevels, machine)
             }
+            AdminRequest::ClockOffsets => {
+                authorize_intent(requester, &IntendedAction::ReadLog, machine)
+            }
             AdminRequest::Archive
             | AdminRequest::ObservedAddresses
             | AdminRequest::Certificates { .. }

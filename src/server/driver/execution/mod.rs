@@ -196,6 +196,10 @@ impl JobScheduler {
         self.slow_jobs.start_job(now);
     }
 
+    pub(crate) const fn busy_time(&self) -> Duration {
+        self.slow_jobs.busy_time
+    }
+
     pub(crate) const fn job_bytes(&self) -> usize {
         self.job_bytes
     }

@@ -26,6 +26,8 @@ pub(super) struct SlowJobDetector {
     last_finished_at: Time,
     /// The total duration of the long jobs that haven't been reported yet.
     unreported_time: Duration,
+    /// The total duration of all finished jobs.
+    pub(super) busy_time: Duration,
 }
 
 impl SlowJobDetector {
@@ -41,6 +43,7 @@ impl SlowJobDetector {
     /// threshold.
     pub(super) fn finish_job(&mut self, now: Time) -> Option<Duration> {
         let elapsed = self.running_for(now);
+        self.busy_time += elapsed;
         if elapsed < LONG_JOB_THRESHOLD {
             return None;
         }

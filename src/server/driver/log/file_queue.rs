@@ -97,6 +97,8 @@ pub(crate) struct FileQueue {
     compaction: Option<CompactionRequest>,
     /// The end of the pause between two steps of the compaction.
     compaction_resumes_at: Option<Time>,
+    /// The end of the pause between two snapshot reads for clients.
+    downloads_resume_at: Time,
     /// Whether the file system's space should be measured.
     needs_space_check: bool,
     /// Whether a check of the space or the files has begun a turn of the node's own work, without
@@ -299,7 +301,10 @@ impl FileQueue {
     pub(super) fn deadline(&self) -> Option<Time> {
         let spare_at = self.needs_spares.then_some(self.next_spare_at);
         let write_at = self.can_write_snapshot().then_some(self.next_write_at);
-        let times = [spare_at, write_at, self.compaction_resumes_at, self.checks.deadline()];
+        let download_at =
+            (self.reads.client_snapshot_read_count() > 0).then_some(self.downloads_resume_at);
+        let times =
+            [spare_at, write_at, download_at, self.compaction_resumes_at, self.checks.deadline()];
         times.into_iter().flatten().min().filter(|_| self.current_task.is_none())
     }
 
@@ -351,7 +356,8 @@ impl FileQueue {
                     self.reads.for_peers.pop_front().map(|read| self.start_read(read))
                 }
                 WorkClass::Clients => {
-                    self.reads.for_clients.pop_front().map(|read| self.start_read(read))
+                    let is_paused = now < self.downloads_resume_at;
+                    self.reads.pop_for_client(is_paused).map(|read| self.start_read(read))
                 }
                 WorkClass::Local => self.next_check(now).or_else(|| self.next_local_work(now)),
             }
@@ -453,6 +459,22 @@ impl FileQueue {
                 panic!("the file thread reports on read {read_id}, but it was given {other:?}")
             }
         }
+    }
+
+    /// Like [`FileQueue::finish_read`], for a chunk of a snapshot. While clients are writing, a
+    /// download takes only half of the time. A member's catch-up doesn't pause, since the cluster
+    /// needs it.
+    pub(crate) fn finish_chunk_read(
+        &mut self,
+        read_id: u64,
+        now: Time,
+        is_throttled: bool,
+    ) -> DiskRead {
+        let read = self.finish_read(read_id);
+        if is_throttled && read.peer().is_none() {
+            self.downloads_resume_at = now + now.since(self.task_started_at);
+        }
+        read
     }
 
     /// Finishes one snapshot write step and queues the next. If the steps should give way to the

@@ -50,7 +50,7 @@ pub(crate) enum ReadSource {
 
 impl DiskRead {
     /// The member that this read is for, if any.
-    const fn peer(&self) -> Option<Member> {
+    pub(super) const fn peer(&self) -> Option<Member> {
         match self.requester {
             ReadRequester::Peer { peer, .. } => Some(peer),
             _ => None,
@@ -88,6 +88,12 @@ impl ReadQueue {
                 self.for_clients.push_back(read)
             }
         }
+    }
+
+    pub(super) fn pop_for_client(&mut self, skips_snapshots: bool) -> Option<DiskRead> {
+        let mut reads = self.for_clients.iter();
+        let position = reads.position(|read| !(skips_snapshots && read.is_snapshot_read()))?;
+        self.for_clients.remove(position)
     }
 
     pub(super) fn cancel_for_peer(&mut self, peer: Member) {

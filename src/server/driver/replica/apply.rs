@@ -6,7 +6,7 @@
 //! loop.
 
 use raft_consensus::Input;
-use raft_model::{Batch, EntryRef, Index, IndexRange};
+use raft_model::{Batch, ClockOffsets, EntryRef, Index, IndexRange};
 
 use super::Replica;
 use super::pending_writes::DecidedWrite;
@@ -21,6 +21,9 @@ const COPIED_BYTES_PER_CHANGE: u64 = 2048;
 /// The cap on the changes counted per entry. An entry with more changes usually adds elements to
 /// one collection, where they share pages.
 const MAX_COUNTED_CHANGES: usize = 2048;
+
+/// A log has one clock offset for each term, and for each step of a leader's clock.
+const MAX_CLOCK_OFFSETS: usize = 1024;
 
 /// An estimate of the bytes that copy-on-write would have copied, or couldn't have freed, if a
 /// snapshot or scan had always retained an earlier state.
@@ -46,6 +49,10 @@ impl Replica {
     /// See [`CopyEstimate`].
     pub(crate) const fn copied_bytes(&self) -> u64 {
         self.copy_estimate.bytes
+    }
+
+    pub(crate) const fn clock_offsets(&self) -> &ClockOffsets {
+        &self.clock_offsets
     }
 
     /// Records that the entries in `range` are committed.
@@ -113,6 +120,9 @@ impl Replica {
         self.apply_queue.mark_applied(id.index);
         self.checkpoints.on_entry_applied(entry.kind(), consensus.now());
         self.checkpoints.record_entry_bytes(entry.bytes().len());
+        if self.clock_offsets.observe(&entry) {
+            self.clock_offsets.keep_latest(MAX_CLOCK_OFFSETS);
+        }
         self.writes.on_applied(id)
     }
 

@@ -1,6 +1,6 @@
 //! Replaces the replica's state with the state from a snapshot.
 
-use raft_model::{Index, SnapshotId};
+use raft_model::{ClockOffsets, Index, SnapshotId};
 use raft_state::machine::checkpoint::CheckpointReport;
 
 use super::Replica;
@@ -22,6 +22,7 @@ impl Replica {
             self.apply_queue.on_fetch_aborted();
         }
         self.apply_queue.skip_to(index);
+        self.clock_offsets = ClockOffsets::default();
         self.clear_applied_heavy_entry();
         self.checkpoints.on_snapshot_installed(consensus.local_member());
         for waiter in self.writes.take_through(index) {

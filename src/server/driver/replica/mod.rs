@@ -25,7 +25,7 @@ use std::any::Any;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use raft_model::{Index, LogId, Time};
+use raft_model::{ClockOffsets, Index, LogId, Time};
 use raft_ops::metrics::Histogram;
 use raft_state::machine::state::CommonState;
 
@@ -70,6 +70,8 @@ pub(crate) struct Replica {
     backlog: BacklogTracker,
     lease_renewal: LeaseRenewal,
     idle_timer: IdleTimer,
+    /// Those of the entries that were applied since the start, or since the last installed snapshot.
+    clock_offsets: ClockOffsets,
 }
 
 impl Replica {
@@ -99,6 +101,7 @@ impl Replica {
             backlog: BacklogTracker::new(applied, consensus.now()),
             lease_renewal: LeaseRenewal::default(),
             idle_timer: IdleTimer::default(),
+            clock_offsets: ClockOffsets::default(),
             machine,
         }
     }

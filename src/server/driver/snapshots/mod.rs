@@ -19,6 +19,7 @@ mod verification;
 mod writer;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use raft_consensus::Input;
 use raft_model::{EntryRef, Index, InstallSnapshot, LogId, LogTime, Member, SnapshotId, Time};
@@ -80,11 +81,8 @@ impl SnapshotManager {
         policy: SnapshotPolicy,
         retained: Vec<RetainedSnapshot>,
     ) -> SnapshotManager {
-        // Nobody knows how long a custom state machine takes to replay its log.
-        let stretches_intervals = policy.stretches_intervals && !replica.has_custom_machine();
         let mut schedule =
-            SnapshotSchedule::new(SnapshotPolicy { stretches_intervals, ..policy }, retained)
-                .with_usage(replica.machine().usage());
+            SnapshotSchedule::new(policy, retained).with_usage(replica.machine().usage());
         schedule.record_existing_log(consensus.metadata().log_bytes);
         let mut snapshots = SnapshotManager { schedule, ..SnapshotManager::default() };
         snapshots.record_resumed_log(consensus, replica);
@@ -139,7 +137,8 @@ impl SnapshotManager {
                 self.on_interrupted(consensus.outbox(), files, &error)
             }
             FileReport::Chunk { request_id, bytes } => {
-                self.on_chunk_read(consensus, clients, files, request_id, bytes)
+                let read = files.finish_chunk_read(request_id, consensus.now(), log_sync.is_some());
+                self.on_chunk_read(consensus, clients, read, bytes)
             }
             FileReport::ChunkUnavailable { request_id } => {
                 on_chunk_unavailable(consensus, clients, files, request_id)
@@ -195,6 +194,11 @@ impl SnapshotManager {
     ) {
         self.schedule.record_steps(apply_steps);
         self.schedule.record_entry(entry.bytes().len(), is_state_change(entry.kind()), log_time);
+    }
+
+    /// Records how long a custom state machine has taken to apply some entries.
+    pub(crate) fn record_apply_time(&mut self, time: Duration) {
+        self.schedule.apply_time += time;
     }
 
     pub(crate) fn record_log_write(&mut self, report: &LogReport) {

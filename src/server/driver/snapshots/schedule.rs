@@ -16,7 +16,7 @@ use raft_wire::RetainedSnapshot;
 
 use super::log_budget::{LogBudget, SNAPSHOTS_ON_DISK};
 use super::pacer::SnapshotPacer;
-use super::stretch::{LoadDetector, stretched_bytes};
+use super::stretch::{LoadDetector, MAX_STRETCHED_APPLY_TIME, stretched_bytes};
 use crate::driver::consensus::Waiter;
 use crate::driver::service::StateUsage;
 
@@ -79,6 +79,8 @@ pub(crate) struct SnapshotSchedule {
     unused_bytes: u64,
     /// The state machine steps in the current interval. A restart has to repeat them.
     apply_steps: u64,
+    /// How long a custom state machine has taken for them.
+    pub(super) apply_time: Duration,
     /// The disk space that the whole log took after the latest write.
     occupied_bytes: u64,
     /// Whether the previous interval was stretched. It stays on disk until the next snapshot.
@@ -316,7 +318,7 @@ impl SnapshotSchedule {
 
     /// The log growth at which a snapshot is due under the current load.
     fn due_interval_bytes(&self, log_time: LogTime) -> u64 {
-        if self.load.is_under_load(log_time) {
+        if self.load.is_under_load(log_time) && self.apply_time < MAX_STRETCHED_APPLY_TIME {
             self.max_interval_bytes()
         } else {
             self.interval_bytes()
@@ -489,6 +491,7 @@ impl SnapshotSchedule {
         self.appended_bytes = 0;
         self.unused_bytes = 0;
         self.apply_steps = 0;
+        self.apply_time = Duration::ZERO;
         self.has_changed = false;
         self.retry_at = None;
         self.interval_start = Some(log_time);
@@ -624,6 +627,23 @@ mod tests {
             schedule.on_saved(retained(index, 20_000).id);
         }
         assert_eq!((schedule.is_due(later), schedule.max_lag_bytes()), (false, 20_000));
+    }
+
+    #[test]
+    fn slow_custom_state_machine_ends_a_stretched_interval() {
+        let mut schedule = auto_ratio_schedule(20_000);
+        schedule.policy.stretches_intervals = true;
+        schedule.budget = Some(LogBudget { interval_bytes: 1 << 30, unpersisted_bytes: 100 });
+        schedule.apply_time = MAX_STRETCHED_APPLY_TIME;
+        schedule.record_entry(5000, true, LogTime(0));
+        assert!(!schedule.is_due(LogTime(0)), "the usual interval isn't full");
+        schedule.record_entry(45_000, true, LogTime(0));
+        assert!(
+            schedule.is_due(LogTime(0)) && schedule.try_start(Index(7), LogTime(0), Time::ZERO)
+        );
+        schedule.on_saved(retained(7, 20_000).id);
+        schedule.record_entry(50_000, true, LogTime(0));
+        assert!(!schedule.is_due(LogTime(0)), "each interval has its own time");
     }
 
     #[test]

@@ -61,11 +61,9 @@ impl SnapshotManager {
         &mut self,
         consensus: &mut RaftHandle,
         clients: &mut Clients,
-        files: &mut FileQueue,
-        read_id: u64,
+        read: DiskRead,
         bytes: Bytes,
     ) {
-        let read = files.finish_read(read_id);
         match (read.requester, read.source) {
             (ReadRequester::Client { client, request_id }, ReadSource::Snapshot { id, offset }) => {
                 let is_last = offset.saturating_add(bytes.len() as u64) >= id.bytes;

@@ -17,6 +17,10 @@ const BASE_FACTOR: u64 = 4;
 const DATA_FACTOR: u64 = 2;
 const MAX_FACTOR: u64 = 16;
 
+/// The size of an interval says little about how long a custom state machine takes to replay it. So
+/// the interval is stretched only until it has taken this long to apply.
+pub(super) const MAX_STRETCHED_APPLY_TIME: Duration = Duration::from_secs(2);
+
 /// Stretched intervals use at most this fraction of the space for the log, since other programs may
 /// need the rest.
 const VOLUME_DIVISOR: u64 = 4;

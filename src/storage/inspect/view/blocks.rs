@@ -96,7 +96,7 @@ impl<D: Disk> BlockReader<'_, D> {
         };
         let clock_offsets = &mut self.view.clock_offsets;
         let result = read_block(&mut self.window, self.header.ordinal, header, |entry| {
-            clock_offsets.observe(entry)
+            clock_offsets.observe(entry);
         })?;
         Ok(result.map(|scanned| scanned.location))
     }

@@ -22,6 +22,30 @@ fn chunk_read(requester: ReadRequester) -> DiskRead {
 }
 
 #[test]
+fn download_pauses_while_clients_write_but_holds_up_no_log_read() {
+    let at = |millis| Time::ZERO + Duration::from_millis(millis);
+    let (client, request_id) = (ClientId(1), 1);
+    for is_throttled in [false, true] {
+        let mut files = FileQueue::default();
+        (0..2).for_each(|_| {
+            files.queue_read(chunk_read(ReadRequester::Client { client, request_id }))
+        });
+        let fetch = LogFetch { client, request_id, prev: LogId::ORIGIN, until: None };
+        files.queue_read(entries_read(ReadRequester::LogFetch(fetch), 1));
+        assert!(matches!(files.next_work(at(0)), Some(FileWork::ReadChunk { .. })));
+        files.finish_chunk_read(1, at(10), is_throttled);
+        let is_download = matches!(files.next_work(at(10)), Some(FileWork::ReadChunk { .. }));
+        assert_eq!(is_download, !is_throttled);
+        files.finish_read(2);
+        if is_throttled {
+            assert!(files.next_work(at(11)).is_none());
+            let resumes_at = files.deadline().unwrap();
+            assert!(matches!(files.next_work(resumes_at), Some(FileWork::ReadChunk { .. })));
+        }
+    }
+}
+
+#[test]
 fn priority_is_spares_then_state_machine_then_peers() {
     let mut files = FileQueue::default();
     files.reads.push(entries_read(ReadRequester::Peer { peer: peer(2), ticket: 7 }, 20));
