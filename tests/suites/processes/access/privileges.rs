@@ -156,6 +156,23 @@ fn dry_run_checks_permissions_and_changes_nothing() {
 }
 
 #[test]
+fn dry_run_of_a_prefix_needs_the_rights_for_the_keys_that_exist() {
+    let cluster = start_cluster();
+    cluster.ctl("role set bot --replace --read bot/ --write bot/own/");
+    cluster.ctl("put bot/own/1 v");
+    for (prefix, code) in [("bot/own/", 0), ("bot/", 0), ("bot", 6)] {
+        assert_eq!(
+            exit_code_as(&cluster, "bot", &format!("del --prefix {prefix} --dry-run")),
+            code,
+            "{prefix}"
+        );
+    }
+    cluster.ctl("put bot/other v");
+    assert_eq!(exit_code_as(&cluster, "bot", "del --prefix bot/ --dry-run"), 6);
+    assert_eq!(cluster.ctl("del --prefix bot/ --dry-run"), "would delete 2 keys\n");
+}
+
+#[test]
 fn audit_events_have_user_and_address_but_no_keys_or_tokens() {
     let cluster = start_cluster();
     assert_eq!(exit_code_as(&cluster, "bot", "put secret v"), 6);

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{self, BufRead, BufReader, Read};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::process::Stdio;
-use std::thread;
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use raft_client::{Client, Options};
@@ -34,28 +34,88 @@ fn copy_to_workstation(from: &Cluster, to: &Cluster) {
     copy_directory(&from.data_directory(1), &to.directory().join("workstation/1"));
 }
 
+/// Starts `line` with PROXY replaced. Returns its connection, and one to node 1.
+fn run_through_proxy(
+    cluster: &Cluster,
+    line: &str,
+) -> (JoinHandle<ProcessOutput>, TcpStream, TcpStream) {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("failed to listen");
+    let proxy = listener.local_addr().expect("the listener has an address");
+    let mut command = cluster.ctl_command(&line.replace("PROXY", &proxy.to_string()));
+    let reader = thread::spawn(move || run(&mut command));
+    let (client, _) = listener.accept().expect("failed to accept");
+    (reader, client, TcpStream::connect(cluster.address(1)).expect("failed to connect"))
+}
+
+fn forward_requests(mut client: &TcpStream, mut node: &TcpStream) -> io::Result<()> {
+    let _ = io::copy(&mut client, &mut node);
+    node.shutdown(Shutdown::Both)
+}
+
 /// Runs `line`, in which PROXY is an address of node 1. The node compacts its log while it sends
 /// the first page. The last entry writes the key `mark`.
 fn run_during_compaction(cluster: &Cluster, line: &str) -> ProcessOutput {
     let value = "x".repeat(1 << 19);
     (0..12).for_each(|_| cluster.client().put_until_acked("filler", &value));
     put(cluster, "mark v");
-    let listener = TcpListener::bind("127.0.0.1:0").expect("failed to listen");
-    let proxy = listener.local_addr().expect("the listener has an address");
-    let mut command = cluster.ctl_command(&line.replace("PROXY", &proxy.to_string()));
-    let reader = thread::spawn(move || run(&mut command));
-    let (client, _) = listener.accept().expect("failed to accept");
-    let node = TcpStream::connect(cluster.address(1)).expect("failed to connect");
+    let (reader, client, node) = run_through_proxy(cluster, line);
     thread::scope(|scope| {
-        scope.spawn(|| {
-            let _ = io::copy(&mut &client, &mut &node);
-            node.shutdown(Shutdown::Both)
-        });
+        scope.spawn(|| forward_requests(&client, &node));
         io::copy(&mut (&node).take(100_000), &mut &client).expect("failed to forward");
         compact_log(cluster);
         let _ = io::copy(&mut &node, &mut &client);
     });
     reader.join().expect("failed to run raft-ctl")
+}
+
+/// Runs `line`, in which PROXY is an address of node 1. Returns the output, and how many bytes the
+/// node has sent.
+fn run_metered(cluster: &Cluster, line: &str) -> (String, u64) {
+    let (reader, client, node) = run_through_proxy(cluster, line);
+    let byte_count = thread::scope(|scope| {
+        scope.spawn(|| forward_requests(&client, &node));
+        io::copy(&mut &node, &mut &client).expect("failed to forward")
+    });
+    (reader.join().expect("failed to run raft-ctl").expect_code(0), byte_count)
+}
+
+#[test]
+fn download_is_limited_to_the_listed_period() {
+    const MAX_DOWNLOAD_BYTES: u64 = 8 << 20;
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let value = "x".repeat(1 << 16);
+    let fill = |count| (0..count).for_each(|_| cluster.client().put_until_acked("filler", &value));
+    let mark = |key: &str| {
+        put(&cluster, &format!("{key} v"));
+        let entries = parse_json_lines(&cluster.ctl(&format!("-n 1 log dump --json --key {key}")));
+        entries[0]["date"].as_str().expect("the entry has a date").to_owned()
+    };
+    put(&cluster, "early v");
+    fill(8);
+    let early = mark("middle");
+    fill(320);
+    let late = mark("late");
+    for (command, expected) in [
+        (format!("dump --from {late}"), "late"),
+        (format!("dump --since {late}"), "late"),
+        (format!("dump --to {early}"), "early"),
+        (format!("tail --since {late}"), "late"),
+        (format!("stat --from {late}"), "put"),
+        ("tail".to_owned(), "late"),
+    ] {
+        let (output, byte_count) = run_metered(&cluster, &format!("-e PROXY log {command}"));
+        assert_contains(&output, &[expected]);
+        assert!(byte_count < MAX_DOWNLOAD_BYTES, "{command}: {byte_count} bytes");
+    }
+    for range in
+        [format!("--from {late}"), format!("--to {early}"), format!("--from {early} --to {late}")]
+    {
+        let indexes = |text: &str| {
+            Vec::from_iter(parse_json_lines(text).iter().map(|it| it["index"].as_u64()))
+        };
+        let line = format!("-n 1 log dump --json {range}");
+        assert_eq!(indexes(&remote(&cluster, &line).expect_code(0)), indexes(&cluster.ctl(&line)));
+    }
 }
 
 #[test]

@@ -3,15 +3,17 @@
 use std::ffi::OsString;
 
 use raft_client::WriteResult;
+use raft_commands::redis::typed_scan::ScanDetail;
 use raft_ctl_args::{DeleteArgs, GetArgs, KeyRangeArgs, ScanArgs};
 use raft_ctl_core::commands::scan;
+use raft_ctl_core::commands::scanner::{KeyScanner, for_each_current_page};
 use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
 use raft_ctl_core::output::{self, Blob, JSON_VERSION, Output};
 use raft_ctl_core::progress::Progress;
 use raft_ctl_core::{dry_run, input};
-use raft_state::kv::{Action, Command, MAX_STEPS, Operation, Scan, TransactionBuilder};
+use raft_state::kv::{Action, Command, KeyRange, MAX_STEPS, Operation, Scan, TransactionBuilder};
 use serde_json::json;
 
 fn single_prefix(keys: &[OsString]) -> Result<&OsString, CliError> {
@@ -52,7 +54,8 @@ pub(super) fn delete(
     context.global.consistency = None;
     let dry_run = context.global.dry_run;
     let mut count = 0;
-    let result = delete_pages(prefix, &context, &mut count);
+    let visit_keys = if dry_run { count_deletable } else { delete_pages };
+    let result = visit_keys(prefix, &context, &mut count);
     let keys = output::pluralize(count, "key", "keys");
     match result {
         // The usual hint says that nothing was written.
@@ -82,28 +85,49 @@ pub(super) fn delete(
 fn delete_pages(prefix: &[u8], context: &Context, count: &mut u64) -> Result<(), CliError> {
     let mut progress = Progress::counter("keys");
     let scan = Scan { prefix, limit: MAX_STEPS as u32, keys_only: true, ..Scan::ALL };
-    let mut cursor = Some(Vec::new());
-    while let Some(from) = cursor {
-        let page = context.request(|client| client.scan(&scan.next_page(&from)))?.answer;
-        for records in page.records.chunks(MAX_STEPS) {
-            let mut builder = TransactionBuilder::default();
-            for record in records {
-                builder.then_do(&Action::Change(Operation::Delete { key: &record.key }));
-            }
+    for_each_current_page(scan, context, |records| {
+        for records in records.chunks(MAX_STEPS) {
+            let builder = delete_each(records.iter().map(|record| &record.key[..]));
             let transaction = builder.transaction().expect("a scan returns valid keys");
-            if context.global.dry_run {
-                let command = Command::Transact { session: None, transaction };
-                dry_run::check_command_permissions(&[command], context)?;
-                *count += records.len() as u64;
-            } else {
-                let results =
-                    context.request(|client| client.transact(&transaction))?.answer.answers;
-                let deleted = WriteResult::Deleted { existed: true };
-                *count += results.iter().filter(|result| **result == deleted).count() as u64;
-            }
+            let results = context.request(|client| client.transact(&transaction))?.answer.answers;
+            let deleted = WriteResult::Deleted { existed: true };
+            *count += results.iter().filter(|result| **result == deleted).count() as u64;
         }
         progress.set_position(*count);
-        cursor = page.cursor;
+        Ok(())
+    })
+}
+
+/// Counts the keys, and fails if the user may not delete one of them.
+fn count_deletable(prefix: &[u8], context: &Context, count: &mut u64) -> Result<(), CliError> {
+    let check = |builder: TransactionBuilder| {
+        let transaction = builder.transaction().expect("the keys are valid");
+        let command = Command::Transact { session: None, transaction };
+        dry_run::check_command_permissions(&[command], context)
+    };
+    let (range, mut builder) = (KeyRange::prefix(prefix), TransactionBuilder::default());
+    let (from, to) = (range.start(), range.end().unwrap_or_default());
+    builder.then_do(&Action::DeleteRange { from, to, most: 1 });
+    // A user with rights to only parts of the prefix may still delete all keys that exist.
+    let must_check_keys = check(builder).is_err();
+    let mut progress = Progress::counter("keys");
+    let scan = Scan { prefix, keys_only: true, ..Scan::ALL };
+    KeyScanner::new(context, scan, ScanDetail::MetadataOnly).for_each_page(|page, keys_read| {
+        if must_check_keys {
+            for records in page.answer.records.chunks(MAX_STEPS) {
+                check(delete_each(records.iter().map(|record| &record.key[..])))?;
+            }
+        }
+        *count = keys_read;
+        progress.set_position(keys_read);
+        Ok(())
+    })
+}
+
+fn delete_each<'a>(keys: impl Iterator<Item = &'a [u8]>) -> TransactionBuilder {
+    let mut builder = TransactionBuilder::default();
+    for key in keys {
+        builder.then_do(&Action::Change(Operation::Delete { key }));
     }
-    Ok(())
+    builder
 }

@@ -8,7 +8,7 @@ use std::fmt::Display;
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
-use raft_client::{Client, ReadResponse};
+use raft_client::{Client, ReadResponse, Record};
 use raft_commands::redis::typed_scan::{ResumePosition, ScanDetail, TypedPage, TypedScan};
 use raft_model::Index;
 use raft_state::kv::{Scan, State};
@@ -167,6 +167,24 @@ impl<'a> KeyScanner<'a> {
             input::warn_if_pattern(self.scan.prefix);
         }
     }
+}
+
+/// Passes the keys of `scan` to `visit`, which may change them. Unlike with a [`KeyScanner`], each
+/// page shows the latest state, and a failover doesn't end the scan.
+pub fn for_each_current_page(
+    scan: Scan<'_>,
+    context: &Context,
+    mut visit: impl FnMut(&[Record]) -> Result<(), CliError>,
+) -> Result<(), CliError> {
+    let mut context = context.clone();
+    context.global.consistency = None;
+    let mut cursor = Some(scan.from.to_vec());
+    while let Some(from) = cursor {
+        let page = context.request(|client| client.scan(&scan.next_page(&from)))?.answer;
+        visit(&page.records)?;
+        cursor = page.cursor;
+    }
+    Ok(())
 }
 
 /// Decodes a page. All replies of a scan have the index and times of the first.

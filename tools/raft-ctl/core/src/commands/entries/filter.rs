@@ -60,7 +60,7 @@ impl fmt::Display for EntryDate {
 #[derive(Clone)]
 pub(in crate::commands) struct EntryFilter {
     pub(in crate::commands) indexes: RangeInclusive<Index>,
-    times: RangeInclusive<WallTime>,
+    pub(in crate::commands) times: RangeInclusive<WallTime>,
     terms: Vec<u64>,
     key_ranges: Vec<KeyRange>,
     users: Vec<String>,

@@ -27,7 +27,9 @@ impl FilterWarnings {
             );
         }
         if filter.filters_by_user() && !self.has_seen_user {
-            log::warn!("no entry names a user: the log has users only while permissions are on");
+            log::warn!(
+                "no entry names a user in the range that was read; entries have one only while permissions are on"
+            );
         }
     }
 }

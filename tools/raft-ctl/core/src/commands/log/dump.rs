@@ -14,9 +14,10 @@ pub(super) fn run(
     global: &GlobalArgs,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
-    let filter =
+    let mut filter =
         EntryFilter::new(&args.listing.filter, args.range.from, args.range.to).validate()?;
     let mut source = LogSource::open(args.source.dir.as_deref(), global)?;
+    source.narrow(&mut filter)?;
     let layout = column_layout(&source, &args.listing, args.offsets, out)?;
     let mut lister =
         EntryLister::new(&mut source, &filter, &args.listing, layout)?.with_limit(args.limit);

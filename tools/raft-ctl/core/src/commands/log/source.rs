@@ -192,6 +192,14 @@ impl LogSource {
         self.files().is_none_or(LogFiles::is_live)
     }
 
+    /// Narrows the filter's indexes by its times, if that saves a download.
+    pub(super) fn narrow(&mut self, filter: &mut EntryFilter) -> Result<(), CliError> {
+        match self {
+            LogSource::Remote(log) if filter.filters_by_time() => log.narrow(filter),
+            _ => Ok(()),
+        }
+    }
+
     pub(super) fn read(
         &mut self,
         range: RangeInclusive<Index>,

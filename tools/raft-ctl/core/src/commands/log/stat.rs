@@ -84,12 +84,13 @@ pub(super) fn run(
     global: &GlobalArgs,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
-    let filter = EntryFilter::new(&args.filter, args.range.from, args.range.to).validate()?;
+    let mut filter = EntryFilter::new(&args.filter, args.range.from, args.range.to).validate()?;
     if filter.requests_expiries() {
         return Err(CliError::usage("the log has no entry for an expiry")
             .hint("`raft-ctl log dump --replay --type expired` lists them"));
     }
     let mut source = LogSource::open(args.source.dir.as_deref(), global)?;
+    source.narrow(&mut filter)?;
     let mut warnings = FilterWarnings::default();
     let mut stats = LogStats::default();
     source.read(filter.indexes.clone(), |item| {

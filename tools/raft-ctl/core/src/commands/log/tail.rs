@@ -39,6 +39,7 @@ pub(super) fn run(
     }
     let layout = column_layout(&source, &args.listing, args.offsets, out)?;
     let mut filter = EntryFilter::new(&args.listing.filter, None, None);
+    source.narrow(&mut filter)?;
     let mut lag = LagReporter::new(source.last_index());
     let mut on_entry = |entry| {
         if args.follow {
@@ -141,7 +142,10 @@ fn tail_start_index(
     let mut selector = build_selector(source, filter, &args.listing)?;
     let mut recent_matches = VecDeque::new();
     let mut first_compacted = None;
-    source.read(Index::ZERO..=MAX_INDEX, |item| {
+    // A replay needs the entries before the requested ones.
+    let first =
+        if args.listing.replay { selector.first_required_index() } else { *filter.indexes.start() };
+    source.read(first..=MAX_INDEX, |item| {
         if let SourceItem::Entry(stored) = &item {
             on_entry(stored.entry.header());
         }

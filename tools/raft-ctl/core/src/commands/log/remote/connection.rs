@@ -4,8 +4,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use raft_client::{Client, ClientError};
-use raft_model::{Index, LogId, NodeId, SnapshotId, Term};
-use raft_wire::{LogPage, LogRequest, MAX_LOG_ANCHORS, StatusReply};
+use raft_model::{ClockOffsets, Index, LogId, NodeId, SnapshotId, Term};
+use raft_wire::{AdminRequest, LogPage, LogRequest, MAX_LOG_ANCHORS, StatusReply};
 
 use crate::codes::ErrorCode;
 use crate::commands::snapshot::download::download_snapshot;
@@ -95,6 +95,12 @@ impl NodeConnection {
 
     pub(super) fn status(&mut self) -> Result<Box<StatusReply>, CliError> {
         self.request(Client::status)
+    }
+
+    /// The clock offsets that the node knows. Without them, the log has to be searched.
+    pub(super) fn clock_offsets(&mut self) -> ClockOffsets {
+        let response = self.client.admin_request(&AdminRequest::ClockOffsets).ok();
+        response.and_then(|bytes| ClockOffsets::decode(&bytes).ok()).unwrap_or_default()
     }
 
     /// Lists the node's snapshots, newest first.

@@ -6,6 +6,7 @@
 mod connection;
 mod history;
 mod pages;
+mod time_search;
 
 use std::ops::RangeInclusive;
 use std::thread;
@@ -225,7 +226,7 @@ impl RemoteLog {
         self.history.start_read(first);
         let mut needs_offset = self.dated_up_to != Some(first.previous());
         if needs_offset {
-            self.offsets = ClockOffsets::default();
+            self.offsets = self.applied_offsets(first);
         }
         let mut cursor = PageCursor::new(first, self.end);
         let mut upcoming = self.next_page(&mut cursor);
@@ -255,6 +256,13 @@ impl RemoteLog {
         Ok(())
     }
 
+    /// The offsets that the node knows, if none can be missing between them and entry `first`.
+    fn applied_offsets(&mut self, first: Index) -> ClockOffsets {
+        let offsets = self.node.clock_offsets();
+        // The status is older than the offsets. The reader itself sees those from `first` on.
+        if self.status.applied < first.previous() { ClockOffsets::default() } else { offsets }
+    }
+
     fn visit_entries<E>(
         &mut self,
         batch: &Batch,
@@ -275,7 +283,9 @@ impl RemoteLog {
     fn next_page(&mut self, cursor: &mut PageCursor) -> Result<Option<Page>, CliError> {
         let page = cursor.next_page(&mut self.node)?;
         if let Some(Page::Entries(batch)) = &page {
-            batch.iter().for_each(|entry| self.offsets.observe(&entry));
+            for entry in batch.iter() {
+                self.offsets.observe(&entry);
+            }
         }
         Ok(page)
     }
