@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from processes import run
 
 DEFAULT_MBIT = 100
+DEFAULT_QUEUE_MS = 50
 CLONE_NEWNET = 0x40000000
 SUBNET = "10.0.0"
 # The share of a full Ethernet frame that is TCP payload.
@@ -29,9 +30,10 @@ class Links:
         """Returns the words to put before a command. The command keeps the process that runs them."""
         return ["nsenter", f"--net={self.namespaces[node]}"]
 
-    def limit(self, node: int, mbit: float) -> None:
-        # The bucket holds at least 4 ms, so that a late timer costs no bandwidth.
-        bucket = ["rate", f"{mbit}mbit", "burst", max(64 << 10, round(mbit * 500)), "latency", "50ms"]
+    def limit(self, node: int, mbit: float, queue_ms: float = DEFAULT_QUEUE_MS) -> None:
+        # By default, the bucket holds at least 4 ms, so that a late timer costs no bandwidth. It adds to the queue.
+        burst = max(4 << 10, round(max(64 << 10, mbit * 500) * min(1, queue_ms / DEFAULT_QUEUE_MS)))
+        bucket = ["rate", f"{mbit}mbit", "burst", burst, "latency", f"{queue_ms}ms"]
         run([*self.prefix(node), "tc", "qdisc", "replace", "dev", "eth0", "root", "tbf", *bucket])
 
 
@@ -59,7 +61,7 @@ def enter_new_namespace(stack: ExitStack) -> str:
 
 
 @contextmanager
-def limited_links(nodes: int, mbit: float = DEFAULT_MBIT) -> Iterator[Links]:
+def limited_links(nodes: int, mbit: float = DEFAULT_MBIT, queue_ms: float = DEFAULT_QUEUE_MS) -> Iterator[Links]:
     """Moves this thread into a further namespace, which has a bridge to the nodes and unlimited egress.
 
     The threads and processes that it starts meanwhile run there too. The namespaces have no names, so the kernel
@@ -77,5 +79,5 @@ def limited_links(nodes: int, mbit: float = DEFAULT_MBIT) -> Iterator[Links]:
             run(["ip", "link", "add", "name", f"node{node}", "up", "master", "switch", "type", "veth", *peer])
             run([*links.prefix(node), "ip", "address", "add", f"{links.host(node)}/24", "dev", "eth0"])
             run([*links.prefix(node), "ip", "link", "set", "eth0", "up"])
-            links.limit(node, mbit)
+            links.limit(node, mbit, queue_ms)
         yield links

@@ -6,7 +6,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use raft_test_cluster::harness::{
-    Cluster, ClusterSpec, Process, assert_contains, binary_path, isolated_command, wait_until,
+    Cluster, ClusterSpec, Process, TestVolume, assert_contains, binary_path, isolated_command,
+    make_leader, wait_until,
 };
 use raft_test_support::certificates::write_private_file;
 use rustix::process::Signal;
@@ -151,7 +152,8 @@ fn bench_fails_over_from_paused_leader_and_session_writes_apply_once() {
     let mut cluster = Cluster::start_and_elect(&ClusterSpec::STABLE_LEADER);
     let old_leader = cluster.wait_for_leader();
     let (host, port) = cluster.address(old_leader);
-    let args = format!("put --session --check --histogram all.hgrm -e {host}:{port}");
+    let args =
+        format!("put --session --check --histogram all.hgrm --plot run.svg -e {host}:{port}");
     let benchmark = start_bench(&cluster, &args);
     cluster.retrying_client().take_snapshot().expect("failed to take a snapshot");
     cluster.node(old_leader).freeze();
@@ -169,6 +171,26 @@ fn bench_fails_over_from_paused_leader_and_session_writes_apply_once() {
     let election_event = format!(r#""event":"election","node":{new_leader},"term":{term}"#);
     let down_event = format!(r#""event":"node_down","node":{old_leader}"#);
     assert_contains(&report["events"].to_string(), &[&election_event, &down_event, "snapshot"]);
+    let plot = fs::read_to_string(cluster.directory().join("run.svg")).expect("there is a plot");
+    let (election, down) =
+        (format!("elected in term {term}"), format!("node {old_leader} was down"));
+    assert_contains(&plot, &[&election, &down, "class=\"dotted\"", ">seconds<"]);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn follower_that_falls_behind_is_named_although_the_rate_is_reached() {
+    let (cluster, volume) =
+        Cluster::start_on_volume(&ClusterSpec::STABLE_LEADER, TestVolume::mount);
+    make_leader(&cluster, 2);
+    let benchmark = start_bench(&cluster, "put --rate 300");
+    volume.freeze();
+    (0..3).for_each(|_| wait_for_writes(&cluster));
+    let report = interrupt(benchmark);
+    volume.thaw();
+    assert_eq!(field_values(&report["nodes_behind"], "node"), [1], "{report}");
+    assert_contains(&report["warnings"].to_string(), &["entries behind at the end"]);
+    assert_ne!(report["bottleneck"]["evidence"], "the cluster kept up");
 }
 
 #[test]

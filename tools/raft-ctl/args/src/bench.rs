@@ -124,7 +124,7 @@ pub struct BenchArgs {
     /// Write the latency percentiles to this file, in HdrHistogram format (.hgrm, milliseconds)
     #[arg(long, value_name = "FILE")]
     pub histogram: Option<PathBuf>,
-    /// Plot the latencies to this SVG file: by percentile, or with a list by throughput
+    /// Plot the run to this SVG file: over time and by percentile, or with a list by throughput
     #[arg(long, value_name = "FILE")]
     pub plot: Option<PathBuf>,
     /// Measure the disk that holds this directory (default: DataDirectory, if all nodes run here)

@@ -2,6 +2,8 @@
 //!
 //! The order of the checks matters. A thread without idle time delays everything, and so looks like
 //! a slow network. And a disk syncs without a pause under any steady load, however little it writes.
+//! A link's capacity is unknown, and its queue may be short. So it is found by the time that nothing
+//! else accounts for. `tools/checks/bottlenecks.py` checks these rules.
 
 use std::time::Duration;
 
@@ -9,8 +11,18 @@ use raft_ctl_core::output::{format_bytes, format_count, format_duration, sanitiz
 use raft_model::events::OverloadedResource;
 use serde::Serialize;
 
-use super::counters::{ClusterLoad, DiskLoad, LoopLoad, MissingLoad, RoundTrip};
+use super::counters::{ClusterLoad, DiskLoad, FollowerLag, LoopLoad, MissingLoad, RoundTrip};
 use super::overhead::{CpuUsage, SATURATED_SHARE};
+
+/// An event loop that has work, but doesn't run for this share of the time, is the limit. A shorter
+/// pause is the limit if nothing else is.
+const STALLED_SHARE: f64 = 0.5;
+const PAUSED_SHARE: f64 = 0.2;
+
+/// From this many requests in flight, they share most of the fixed costs.
+const MIN_BATCH: u64 = 32;
+
+const BUSY_EXECUTOR_SHARE: f64 = 0.7;
 
 /// A disk is saturated if it synced for this share of the time, and a write took at most so many
 /// syncs.
@@ -20,13 +32,13 @@ const MAX_SYNCS_PER_WRITE: f64 = 4.0;
 /// A sync of fewer bytes is slow because of the disk's latency.
 const LARGE_SYNC_BYTES: f64 = 65_536.0;
 
-/// A link that adds this many seconds to a round trip has a queue.
-const QUEUE_TIME: f64 = 0.01;
+/// A link that adds this many seconds to a round trip has a queue. It is the limit if nothing else
+/// accounts for this share of a request's time.
+const QUEUE_TIME: f64 = 0.000_75;
+const UNACCOUNTED_SHARE: f64 = 0.25;
 
-/// A request that has met no queue takes at most this multiple of its round trips and a sync, plus
-/// the seconds for waking threads.
+/// A request that has met no queue takes at most this multiple of its round trips and its sync.
 const UNLOADED_FACTOR: f64 = 3.0;
-const WAKEUP_TIME: f64 = 0.001;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -56,6 +68,8 @@ pub(super) struct Bottleneck {
 pub(super) struct RunFigures {
     /// Whether an open loop achieved its rate.
     pub(super) has_kept_up: bool,
+    /// The follower that fell behind the most, if any did.
+    pub(super) lag: Option<FollowerLag>,
     /// The most requests that the generator may have in flight.
     pub(super) max_in_flight: u64,
     /// The time from sending a request until its reply.
@@ -92,92 +106,112 @@ impl Resource {
 
 impl RunFigures {
     pub(super) fn find_bottleneck(&self) -> Bottleneck {
-        if self.has_kept_up {
-            let advice = "raise --rate, or omit it to find the peak";
-            return Resource::Rate.because("the cluster kept up", advice);
+        match (self.has_kept_up, self.lag) {
+            (false, _) => self.explain_latency(),
+            (true, None) => Resource::Rate
+                .because("the cluster kept up", "raise --rate, or omit it to find the peak"),
+            (true, Some(FollowerLag { node, entries })) => {
+                let entries = format_count(entries);
+                Resource::Rate.because(
+                    format!("a majority kept up, but node {node} fell {entries} entries behind"),
+                    "lower --rate, or compare that node with the others in `raft-ctl top`",
+                )
+            }
         }
-        self.explain_latency()
     }
 
     /// Looks for a saturated resource, even if the cluster kept up.
     pub(super) fn explain_latency(&self) -> Bottleneck {
-        if let Some(bottleneck) = self.check_threads() {
-            return bottleneck;
+        let load = match &self.load {
+            Ok(load) => load,
+            Err(missing) => {
+                return self
+                    .check_generator(0.0)
+                    .unwrap_or_else(|| self.describe_missing_load(*missing));
+            }
+        };
+        let event_loop = load.event_loop;
+        if event_loop.stall_share() >= STALLED_SHARE {
+            return describe_event_loop(load);
         }
-        match &self.load {
-            Ok(load) => (self.check_state_machine(load))
-                .or_else(|| self.check_network(load))
-                .or_else(|| self.check_disk(load))
-                .unwrap_or_else(|| self.describe_unsaturated(load)),
-            Err(missing) => self.describe_missing_load(*missing),
-        }
+        (self.check_threads(load))
+            .or_else(|| self.check_executor(load))
+            .or_else(|| self.check_network(load))
+            .or_else(|| self.check_disk(load))
+            .or_else(|| (event_loop.pause_share >= PAUSED_SHARE).then(|| describe_event_loop(load)))
+            .unwrap_or_else(|| self.describe_unsaturated(load))
     }
 
-    fn check_threads(&self) -> Option<Bottleneck> {
+    /// The time of the round trips and the sync that a request can't avoid.
+    fn unloaded_time(&self, load: &ClusterLoad) -> f64 {
+        self.round_trip.idle + load.heartbeat.idle + self.sync_time(load)
+    }
+
+    fn sync_time(&self, load: &ClusterLoad) -> f64 {
+        if self.written_bytes_per_second > 0.0 { load.disk.sync_time } else { 0.0 }
+    }
+
+    fn has_queued(&self, load: &ClusterLoad) -> bool {
+        self.request_time > UNLOADED_FACTOR * self.unloaded_time(load)
+    }
+
+    /// A few requests can keep a thread busy too, but more of them would share its work.
+    fn check_threads(&self, load: &ClusterLoad) -> Option<Bottleneck> {
+        let demand = load.event_loop.demand();
+        let is_saturated = demand >= SATURATED_SHARE;
+        (self.check_generator(demand).or_else(|| is_saturated.then(|| describe_event_loop(load))))
+            .filter(|_| self.max_in_flight >= MIN_BATCH || self.has_queued(load))
+    }
+
+    fn check_generator(&self, event_loop_demand: f64) -> Option<Bottleneck> {
         let CpuUsage { busy_share: busy, wait_share: wait } = self.generator;
-        let load = self.load.unwrap_or_default();
-        let LoopLoad { node, busy_share, wait_share } = load.event_loop;
-        if (busy + wait).max(busy_share + wait_share) < SATURATED_SHARE {
-            return None;
-        }
-        let is_short_of_cpus = |busy: f64, wait: f64| wait > busy / 4.0;
-        Some(if busy + wait > busy_share + wait_share {
-            let advice = if is_short_of_cpus(busy, wait) {
-                "run it on a host with idle CPUs"
-            } else {
-                "raise --threads"
-            };
-            Resource::Generator.because(format!("its thread {}", describe_cpu(busy, wait)), advice)
+        let advice = if is_short_of_cpus(busy, wait) {
+            "run it on a host with idle CPUs"
         } else {
-            let advice = if is_short_of_cpus(busy_share, wait_share) {
-                "give the node more CPUs, or move other programs to another host"
-            } else {
-                "it needs a faster CPU; or batch writes, or spread reads over the nodes"
-            };
-            let role = if node == load.leader { "the leader" } else { "a follower" };
-            let usage = describe_cpu(busy_share, wait_share);
-            Resource::EventLoop.because(format!("on node {node}, {role}, it {usage}"), advice)
-        })
+            "raise --threads"
+        };
+        let evidence = format!("its thread {}", describe_cpu(busy, wait));
+        (busy + wait >= SATURATED_SHARE.max(event_loop_demand))
+            .then(|| Resource::Generator.because(evidence, advice))
     }
 
-    fn check_state_machine(&self, load: &ClusterLoad) -> Option<Bottleneck> {
-        (load.overloaded == Some(OverloadedResource::StateMachine)).then(|| {
-            let time = format_seconds(self.request_time);
+    fn check_executor(&self, load: &ClusterLoad) -> Option<Bottleneck> {
+        let is_awaited = self.written_bytes_per_second > 0.0 && self.has_queued(load);
+        (is_awaited && load.executor_share >= BUSY_EXECUTOR_SHARE).then(|| {
+            let share = format_share(load.executor_share);
             Resource::StateMachine.because(
-                format!("requests took {time}, and the leader reports that writes waited for it"),
+                format!("the leader ran commands or scripts {share} of the time"),
                 "look for slow commands or scripts of other clients with `raft-ctl top`",
             )
         })
     }
 
     fn check_network(&self, load: &ClusterLoad) -> Option<Bottleneck> {
-        let has_queue = |trip: RoundTrip| trip.loaded > trip.idle + QUEUE_TIME;
-        let describe = |trip: RoundTrip| {
-            format!("{} instead of {}", format_seconds(trip.loaded), format_seconds(trip.idle))
+        let (subject, trip) = if self.round_trip.queue_time() > load.heartbeat.queue_time() {
+            ("a round trip from this host to the leader", self.round_trip)
+        } else {
+            ("the leader's heartbeats", load.heartbeat)
         };
-        let is_full = match load.overloaded {
-            Some(resource) => resource == OverloadedResource::Network,
-            None => has_queue(load.heartbeat) && load.heartbeat.loaded > load.disk.sync_time,
-        };
-        let advice = "it needs more bandwidth, or smaller values";
-        // A leader whose link is full also replies late.
-        let is_outside_nodes = load.request_time < self.request_time / 2.0;
-        let is_replicating = is_full && self.written_bytes_per_second > 0.0;
-        if has_queue(self.round_trip) && is_outside_nodes && !is_replicating {
-            let trip = describe(self.round_trip);
-            let evidence = format!("a round trip from this host to the leader took {trip}");
-            return Some(Resource::Network.because(evidence, advice));
-        }
-        let evidence = format!("the leader's heartbeats took {}", describe(load.heartbeat));
-        is_full.then(|| Resource::Network.because(evidence, advice))
+        // A write also waits for the sync that is running when it arrives.
+        let disk_wait = self.sync_time(load) * load.disk.busy_share;
+        let CpuUsage { busy_share, wait_share } = self.generator;
+        let thread_share = busy_share + wait_share + load.event_loop.demand() + load.executor_share;
+        let accounted_share =
+            (self.unloaded_time(load) + disk_wait) / self.request_time + thread_share;
+        let has_queue = trip.queue_time() >= QUEUE_TIME.max(disk_wait / 2.0);
+        let is_full = accounted_share <= 1.0 - UNACCOUNTED_SHARE
+            || load.overloaded == Some(OverloadedResource::Network);
+        let (loaded, idle) = (format_seconds(trip.loaded), format_seconds(trip.idle));
+        let evidence = format!("{subject} took {loaded} instead of {idle}");
+        (has_queue && is_full).then(|| {
+            Resource::Network.because(evidence, "it needs more bandwidth, or smaller values")
+        })
     }
 
     fn check_disk(&self, load: &ClusterLoad) -> Option<Bottleneck> {
         let DiskLoad { node, busy_share, sync_time, best_sync_time, syncs_per_second } = load.disk;
-        let is_awaited = busy_share >= BUSY_DISK_SHARE
-            && MAX_SYNCS_PER_WRITE * sync_time >= self.request_time
-            && self.written_bytes_per_second > 0.0;
-        if !is_awaited && load.overloaded != Some(OverloadedResource::Disk) {
+        // A pause of the node lengthens its syncs.
+        if busy_share - load.event_loop.pause_share < BUSY_DISK_SHARE {
             return None;
         }
         let bytes = self.written_bytes_per_second / syncs_per_second.max(1e-3);
@@ -187,12 +221,21 @@ impl RunFigures {
             format_bytes(bytes as u64),
             format_seconds(sync_time)
         );
-        Some(if bytes >= LARGE_SYNC_BYTES && sync_time > 2.0 * best_sync_time {
-            Resource::DiskBandwidth.because(evidence, "it needs a faster disk, or smaller values")
+        let is_awaited = MAX_SYNCS_PER_WRITE * self.sync_time(load) >= self.request_time;
+        if bytes >= LARGE_SYNC_BYTES && sync_time > 2.0 * best_sync_time {
+            let advice = "it needs a faster disk, or smaller values";
+            (is_awaited || load.overloaded == Some(OverloadedResource::Disk))
+                .then(|| Resource::DiskBandwidth.because(evidence, advice))
         } else {
             let advice = "raise --clients or --depth to share each sync, or use a faster disk";
-            Resource::DiskLatency.because(evidence, advice)
-        })
+            (is_awaited && !self.may_fill_link(load))
+                .then(|| Resource::DiskLatency.because(evidence, advice))
+        }
+    }
+
+    /// If so, more clients may not help.
+    fn may_fill_link(&self, load: &ClusterLoad) -> bool {
+        load.heartbeat.queue_time() >= QUEUE_TIME.max(self.request_time / 5.0)
     }
 
     fn describe_unsaturated(&self, load: &ClusterLoad) -> Bottleneck {
@@ -201,13 +244,12 @@ impl RunFigures {
             format_share(load.event_loop.busy_share),
             format_share(load.disk.busy_share)
         );
-        let unloaded_time = self.round_trip.idle + load.heartbeat.idle + load.disk.sync_time;
-        if !self.has_kept_up && self.request_time <= UNLOADED_FACTOR * unloaded_time + WAKEUP_TIME {
+        if !self.has_kept_up && !self.has_queued(load) && !self.may_fill_link(load) {
             let evidence = format!("with only {}, {usage}", format_count(self.max_in_flight));
             return Resource::InFlight.because(evidence, "raise --clients or --depth");
         }
         let advice = "run longer, with --per-second, and watch `raft-ctl top` meanwhile";
-        Resource::Unknown.because(format!("nothing was saturated: {usage}"), advice)
+        Resource::Unknown.because(format!("nothing was clearly saturated: {usage}"), advice)
     }
 
     fn describe_missing_load(&self, missing: MissingLoad) -> Bottleneck {
@@ -218,12 +260,32 @@ impl RunFigures {
             MissingLoad::LeaderChanged => ("the leader changed", "run again"),
             MissingLoad::NotReported => (
                 "the leader didn't report its figures",
-                "they need a node of version 0.13 or later",
+                "they need a node of version 0.14 or later",
             ),
         };
         let health = self.health_message.as_deref().map(|text| format!(", but {}", sanitize(text)));
         Resource::Unknown.because(reason.to_owned() + &health.unwrap_or_default(), advice)
     }
+}
+
+fn describe_event_loop(load: &ClusterLoad) -> Bottleneck {
+    let LoopLoad { node, busy_share, wait_share, pause_share } = load.event_loop;
+    let mut usage = describe_cpu(busy_share, wait_share);
+    let advice = if pause_share >= PAUSED_SHARE {
+        let (busy, pause) = (format_share(busy_share), format_share(pause_share));
+        usage = format!("ran {busy} of the time, and was paused for at least {pause}");
+        "look for what pauses the node: a CPU quota, a frozen cgroup, swapping or the hypervisor"
+    } else if is_short_of_cpus(busy_share, wait_share) {
+        "give the node more CPUs or a higher quota, or move other programs to another host"
+    } else {
+        "it needs a faster CPU; or batch writes, or spread reads over the nodes"
+    };
+    let role = if node == load.leader { "the leader" } else { "a follower" };
+    Resource::EventLoop.because(format!("on node {node}, {role}, it {usage}"), advice)
+}
+
+fn is_short_of_cpus(busy_share: f64, wait_share: f64) -> bool {
+    wait_share > busy_share / 4.0
 }
 
 fn describe_cpu(busy_share: f64, wait_share: f64) -> String {
@@ -243,12 +305,23 @@ fn format_seconds(seconds: f64) -> String {
 mod tests {
     use super::*;
 
+    type Change = fn(&mut RunFigures, &mut ClusterLoad);
+
     /// Diagnoses a lone writer on a fast cluster, after a change.
-    fn diagnose(change: fn(&mut RunFigures, &mut ClusterLoad)) -> Bottleneck {
+    fn diagnose(change: Change) -> Bottleneck {
+        diagnose_requests(0.001, change)
+    }
+
+    /// Like `diagnose`, for requests that have waited somewhere.
+    fn queued(change: Change) -> Bottleneck {
+        diagnose_requests(0.1, change)
+    }
+
+    fn diagnose_requests(request_time: f64, change: Change) -> Bottleneck {
         let round_trip = RoundTrip { idle: 0.0002, loaded: 0.0003 };
         let mut load = ClusterLoad {
             leader: 1,
-            event_loop: LoopLoad { node: 1, busy_share: 0.2, wait_share: 0.0 },
+            event_loop: LoopLoad { node: 1, busy_share: 0.2, wait_share: 0.0, pause_share: 0.0 },
             disk: DiskLoad {
                 node: 2,
                 busy_share: 0.5,
@@ -257,13 +330,14 @@ mod tests {
                 syncs_per_second: 1000.0,
             },
             heartbeat: round_trip,
-            request_time: 0.0008,
+            executor_share: 0.0,
             overloaded: None,
         };
         let mut figures = RunFigures {
             has_kept_up: false,
+            lag: None,
             max_in_flight: 1,
-            request_time: 0.001,
+            request_time,
             written_bytes_per_second: 3e5,
             generator: CpuUsage { busy_share: 0.1, wait_share: 0.0 },
             round_trip,
@@ -280,16 +354,46 @@ mod tests {
         let resource = |change| diagnose(change).resource;
         assert_eq!(resource(|_, _| {}), Resource::InFlight);
         assert_eq!(resource(|run, _| run.has_kept_up = true), Resource::Rate);
+        assert_eq!(resource(|_, load| load.disk.busy_share = 0.9), Resource::DiskLatency);
+        assert_eq!(resource(|_, load| load.event_loop.pause_share = 0.3), Resource::EventLoop);
+        assert_eq!(queued(|_, _| {}).resource, Resource::Unknown);
+        let resource = |change| queued(change).resource;
         assert_eq!(resource(|run, _| run.generator.wait_share = 0.8), Resource::Generator);
         assert_eq!(resource(|_, load| load.event_loop.busy_share = 0.9), Resource::EventLoop);
-        assert_eq!(resource(|_, load| load.heartbeat.loaded = 0.05), Resource::Network);
-        assert_eq!(resource(|_, load| load.disk.busy_share = 0.9), Resource::DiskLatency);
-        assert_eq!(resource(|run, _| run.request_time = 0.1), Resource::Unknown);
-        let state_machine =
-            resource(|_, load| load.overloaded = Some(OverloadedResource::StateMachine));
-        assert_eq!(state_machine, Resource::StateMachine);
-        let own_link = diagnose(|run, _| (run.request_time, run.round_trip.loaded) = (0.2, 0.05));
+        assert_eq!(resource(|_, load| load.event_loop.wait_share = 0.6), Resource::EventLoop);
+        assert_eq!(resource(|_, load| load.executor_share = 0.9), Resource::StateMachine);
+        assert_eq!(resource(|_, load| load.heartbeat.loaded = 0.002), Resource::Network);
+        let own_link = queued(|run, _| run.round_trip.loaded = 0.002);
         assert!(own_link.evidence.contains("from this host"), "{own_link:?}");
+    }
+
+    #[test]
+    fn more_clients_are_advised_only_if_they_help() {
+        let resource = |change| diagnose(change).resource;
+        assert_eq!(resource(|_, load| load.event_loop.busy_share = 0.9), Resource::InFlight);
+        assert_eq!(resource(|_, load| load.heartbeat.loaded = 0.002), Resource::Unknown);
+        let pipelined =
+            resource(|run, _| (run.max_in_flight, run.generator.busy_share) = (2048, 0.9));
+        assert_eq!(pipelined, Resource::Generator);
+    }
+
+    #[test]
+    fn short_queue_of_a_link_is_not_taken_for_the_disk_that_the_leader_blames() {
+        let bottleneck = queued(|_, load| {
+            (load.heartbeat.loaded, load.overloaded) = (0.003, Some(OverloadedResource::Disk));
+        });
+        assert_eq!(bottleneck.resource, Resource::Network);
+    }
+
+    #[test]
+    fn follower_that_fell_behind_has_not_kept_up() {
+        let lag = |run: &mut RunFigures, _: &mut ClusterLoad| {
+            (run.has_kept_up, run.lag) = (true, Some(FollowerLag { node: 3, entries: 42_610 }));
+        };
+        assert_eq!(
+            diagnose(lag).evidence,
+            "a majority kept up, but node 3 fell 42,610 entries behind"
+        );
     }
 
     #[test]

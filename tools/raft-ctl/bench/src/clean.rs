@@ -1,6 +1,7 @@
 //! `bench clean`: deletes the keys that benchmarks have written.
 
 use raft_client::{Client, ClientError, Record};
+use raft_ctl_core::commands::scanner::for_each_current_page;
 use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
@@ -9,7 +10,7 @@ use raft_ctl_core::progress::Progress;
 use raft_state::kv::{Action, TransactionBuilder};
 use serde::Serialize;
 
-use super::footprint::{KEYS_PER_PAGE, is_from_benchmark, scan_pages};
+use super::footprint::{BENCH_KEYS, KEYS_PER_PAGE, is_from_benchmark};
 use super::plan::KEY_PREFIX;
 
 /// The result, as `--json` prints it.
@@ -56,11 +57,11 @@ pub(super) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError>
 
 fn delete_bench_keys(context: &Context, summary: &mut CleanSummary) -> Result<(), CliError> {
     let mut progress = Progress::counter("keys");
-    scan_pages((&[], &[]), context, |client, records| {
+    for_each_current_page(BENCH_KEYS, context, |records| {
         let deleted_before = summary.deleted;
         for adjacent_records in records.split(|record| !is_from_benchmark(record)) {
             if !summary.dry_run {
-                delete_range(client, adjacent_records)?;
+                context.request(|client| delete_range(client, adjacent_records))?;
             }
             summary.deleted += adjacent_records.len() as u64;
         }

@@ -9,8 +9,9 @@ use raft_ctl_core::load_report::{LoadReport, ReportSection, counter_increase, pa
 use raft_model::NodeId;
 use raft_model::events::OverloadedResource;
 use raft_wire::{AdminRequest, StatusReply};
+use serde::Serialize;
 
-use super::observer::{ClusterObserver, STATUS_TIMEOUT};
+use super::observer::{BestHeartbeats, ClusterObserver, STATUS_TIMEOUT};
 
 /// The counters of the nodes that respond.
 #[derive(Default)]
@@ -19,6 +20,7 @@ pub(super) struct CounterSample {
     /// Whether the user lacks the `monitor` privilege.
     is_denied: bool,
     leader: Option<StatusReply>,
+    best_heartbeats: BestHeartbeats,
 }
 
 /// Why the nodes' figures are unknown.
@@ -40,8 +42,8 @@ pub(super) struct ClusterLoad {
     pub(super) disk: DiskLoad,
     /// The round trip from the leader to the slowest follower that a quorum needs.
     pub(super) heartbeat: RoundTrip,
-    /// From the arrival of a request at a node until its reply.
-    pub(super) request_time: f64,
+    /// The share in which the leader's executor ran commands and scripts.
+    pub(super) executor_share: f64,
     pub(super) overloaded: Option<OverloadedResource>,
 }
 
@@ -51,6 +53,20 @@ pub(super) struct LoopLoad {
     pub(super) busy_share: f64,
     /// The share in which it waited for a CPU.
     pub(super) wait_share: f64,
+    /// The share in which it was stopped, frozen or blocked.
+    pub(super) pause_share: f64,
+}
+
+impl LoopLoad {
+    /// The share in which it had work, but didn't run.
+    pub(super) fn stall_share(&self) -> f64 {
+        self.wait_share + self.pause_share
+    }
+
+    /// The share in which it wasn't idle.
+    pub(super) fn demand(&self) -> f64 {
+        self.busy_share + self.stall_share()
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -70,6 +86,20 @@ pub(super) struct RoundTrip {
     pub(super) loaded: f64,
 }
 
+/// A follower that lacks committed entries, as `--json` prints it.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(super) struct FollowerLag {
+    pub(super) node: u16,
+    pub(super) entries: u64,
+}
+
+impl RoundTrip {
+    /// How much longer it took under load.
+    pub(super) fn queue_time(self) -> f64 {
+        (self.loaded - self.idle).max(0.0)
+    }
+}
+
 /// The counters of one node at both ends of a run.
 struct NodeCounters<'a> {
     node: NodeId,
@@ -83,7 +113,8 @@ impl CounterSample {
         let view = observer.view();
         let reachable = view.nodes.iter().filter(|node| node.status.is_some());
         let endpoints = reachable.map(|node| node.endpoint.clone()).collect();
-        let mut sample = CounterSample { leader: view.leader().cloned(), ..Default::default() };
+        let (leader, best_heartbeats) = (view.leader().cloned(), view.best_heartbeats.clone());
+        let mut sample = CounterSample { leader, best_heartbeats, ..Default::default() };
         drop(view);
         let options = context.direct_options(endpoints, STATUS_TIMEOUT);
         let query = |client: &mut Client| -> Result<_, ClientError> {
@@ -123,7 +154,7 @@ impl CounterSample {
         let nodes = Vec::from_iter(self.nodes.iter().filter_map(|(node, after)| {
             Some(NodeCounters { node: *node, before: before.nodes.get(node)?, after, seconds })
         }));
-        cluster_load(&nodes, leader).ok_or(MissingLoad::NotReported)
+        cluster_load(&nodes, leader, &self.best_heartbeats).ok_or(MissingLoad::NotReported)
     }
 
     /// The mean number of entries in each write of the leader's log since `before`. It comes from
@@ -133,6 +164,24 @@ impl CounterSample {
         let entry_count = new.last.0.checked_sub(old.last.0)?;
         let write_count = new.writes.checked_sub(old.writes).filter(|count| *count > 0)?;
         Some(entry_count as f64 / write_count as f64)
+    }
+
+    /// The followers whose lag has grown by more than `max_growth` entries since `before`. One that
+    /// is down or catching up says nothing about the load.
+    pub(super) fn lags_since(&self, before: &CounterSample, max_growth: u64) -> Vec<FollowerLag> {
+        let lag = |status: &StatusReply, member| {
+            let peer = status.peers.iter().find(|it| it.member == member && it.connected)?;
+            Some(status.commit.0.saturating_sub(peer.matched.0))
+        };
+        let Some((old, new)) = before.leader.as_ref().zip(self.leader.as_ref()) else {
+            return Vec::new();
+        };
+        let lags = new.peers.iter().filter_map(|peer| {
+            let (old_lag, entries) = (lag(old, peer.member)?, lag(new, peer.member)?);
+            let node = peer.member.id.number();
+            (entries.saturating_sub(old_lag) > max_growth).then_some(FollowerLag { node, entries })
+        });
+        lags.collect()
     }
 
     /// The leader's status in `before` and in this sample, unless the leader has changed.
@@ -145,23 +194,27 @@ impl CounterSample {
 }
 
 /// `status` is the leader's from before the run.
-fn cluster_load(nodes: &[NodeCounters<'_>], status: &StatusReply) -> Option<ClusterLoad> {
+fn cluster_load(
+    nodes: &[NodeCounters<'_>],
+    status: &StatusReply,
+    best_heartbeats: &BestHeartbeats,
+) -> Option<ClusterLoad> {
     let leader = nodes.iter().find(|it| it.node == status.node.id)?;
     let members = status.configuration.members().iter();
     let voters = Vec::from_iter(members.filter(|it| it.standing.votes()).map(|it| it.id));
     let disks = nodes.iter().filter(|it| voters.contains(&it.node)).filter_map(NodeCounters::disk);
     let heartbeats = voters.iter().filter_map(|voter| {
-        let Some(peer) = status.peers.iter().find(|peer| peer.member.id == *voter) else {
+        if *voter == status.node.id {
             return Some(RoundTrip::default());
-        };
+        }
         let loaded =
             leader.mean(&format!("heartbeat_seconds_{voter}"), &format!("heartbeats_{voter}"));
-        Some(RoundTrip { idle: peer.round_trip?.as_secs_f64(), loaded: loaded? })
+        let (best, loaded) = (best_heartbeats.get(&(status.node.id, *voter))?, loaded?);
+        Some(RoundTrip { idle: best.as_secs_f64().min(loaded), loaded })
     });
     let total = |names: [&str; 2]| -> f64 {
         nodes.iter().flat_map(|node| names.map(|name| node.increase(name))).flatten().sum()
     };
-    let demand = |it: &LoopLoad| it.busy_share + it.wait_share;
     let overloaded = leader.after.get("overloaded").map(String::as_str);
     let request_count = total(["reads", "writes"]).max(1.0);
     // Stale reads are spread over the nodes. The others only answer the benchmark's observer.
@@ -169,14 +222,15 @@ fn cluster_load(nodes: &[NodeCounters<'_>], status: &StatusReply) -> Option<Clus
         nodes.iter().filter(|it| it.increase("reads").unwrap_or(0.0) > request_count / 10.0);
     let voter_loops =
         nodes.iter().filter(|it| voters.contains(&it.node)).filter_map(NodeCounters::event_loop);
-    let needed = [leader.event_loop()?, slowest_of_quorum(voter_loops, voters.len(), demand)];
+    let needed =
+        [leader.event_loop()?, slowest_of_quorum(voter_loops, voters.len(), LoopLoad::demand)];
     Some(ClusterLoad {
         leader: leader.node.number(),
         event_loop: (serving.filter_map(NodeCounters::event_loop).chain(needed))
-            .max_by(|a, b| demand(a).total_cmp(&demand(b)))?,
+            .max_by(|a, b| a.demand().total_cmp(&b.demand()))?,
         disk: slowest_of_quorum(disks, voters.len(), |disk| disk.sync_time),
         heartbeat: slowest_of_quorum(heartbeats, voters.len(), |trip| trip.loaded),
-        request_time: total(["read_seconds", "write_seconds"]) / request_count,
+        executor_share: leader.share("executor_seconds")?,
         overloaded: OverloadedResource::ALL
             .iter()
             .copied()
@@ -212,7 +266,8 @@ impl NodeCounters<'_> {
         let busy_share = self.share("loop_cpu_seconds")?;
         // The counters include the requests that were still in flight at the end.
         let wait_share = self.share("loop_wait_seconds")?.min(1.0 - busy_share);
-        Some(LoopLoad { node: self.node.number(), busy_share, wait_share })
+        let pause_share = (self.share("loop_active_seconds")? - busy_share - wait_share).max(0.0);
+        Some(LoopLoad { node: self.node.number(), busy_share, wait_share, pause_share })
     }
 
     fn disk(&self) -> Option<DiskLoad> {

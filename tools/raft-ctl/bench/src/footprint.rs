@@ -1,20 +1,22 @@
 //! Keeps a benchmark from harming the application: it replaces only values that a benchmark has
 //! written, and leaves room for other writes.
 
-use raft_client::{Client, ClientError, Options, Record};
+use raft_client::Record;
 use raft_ctl_core::codes::ErrorCode;
+use raft_ctl_core::commands::scanner::for_each_current_page;
 use raft_ctl_core::context::Context;
-use raft_ctl_core::diagnose;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::output::{self, format_bytes};
 use raft_state::kv::{KEY_OVERHEAD_BYTES, MAX_RANGE_KEYS, Scan};
-use raft_wire::Consistency;
 
 use super::plan::{BenchPlan, DataGenerator, KEY_PREFIX};
 use super::values::is_generated;
 
 /// The scan page size, which is the maximum number of keys that one transaction may delete.
 pub(super) const KEYS_PER_PAGE: u32 = MAX_RANGE_KEYS as u32;
+
+pub(super) const BENCH_KEYS: Scan<'static> =
+    Scan { prefix: KEY_PREFIX, limit: KEYS_PER_PAGE, ..Scan::ALL };
 
 /// A benchmark may take this fraction of the store's free space. The cache of the log grows too.
 const FREE_SPACE_DIVISOR: u64 = 2;
@@ -27,26 +29,6 @@ pub(super) fn is_from_benchmark(record: &Record) -> bool {
 fn has_key_form(key: &[u8]) -> bool {
     let number = key.strip_prefix(KEY_PREFIX).unwrap_or_default();
     !number.is_empty() && number.iter().all(u8::is_ascii_digit)
-}
-
-/// Passes each page of the keys under the prefix to `visit`, from `from` until before `to`.
-pub(super) fn scan_pages(
-    (from, to): (&[u8], &[u8]),
-    context: &Context,
-    mut visit: impl FnMut(&mut Client, &[Record]) -> Result<(), ClientError>,
-) -> Result<(), CliError> {
-    let options = Options { consistency: Consistency::Linearizable, ..context.client_options() };
-    let mut client =
-        Client::from_setup(Options { fixed: false, ..options }.with_auth(&context.auth));
-    let scan = Scan { prefix: KEY_PREFIX, to, limit: KEYS_PER_PAGE, ..Scan::ALL };
-    let to_cli_error = |error| diagnose::to_cli_error(&error, context);
-    let mut cursor = Some(from.to_vec());
-    while let Some(from) = cursor {
-        let page = client.scan(&scan.next_page(&from)).map_err(to_cli_error)?.answer;
-        visit(&mut client, &page.records).map_err(to_cli_error)?;
-        cursor = page.cursor;
-    }
-    Ok(())
 }
 
 /// Fails if the plans would overwrite a key of another program, or take too much of `free_bytes`.
@@ -63,7 +45,11 @@ pub(super) fn check(
     after_last[plan.key_bytes - 1] += 1;
     let stored_bytes = |value_bytes| (plan.key_bytes + value_bytes) as u64 + KEY_OVERHEAD_BYTES;
     let (mut replaced_bytes, mut foreign_key) = (0, None);
-    scan_pages((&first, &after_last), context, |_, records| {
+    // With `--node`, the load may be stale reads from a follower, which can't serve this scan.
+    let mut context = context.clone();
+    context.fixed_endpoints = false;
+    let scan = Scan { from: &first, to: &after_last, ..BENCH_KEYS };
+    for_each_current_page(scan, &context, |records| {
         let is_used = |it: &&Record| it.key.len() == plan.key_bytes && has_key_form(&it.key);
         for record in records.iter().filter(is_used) {
             replaced_bytes +=

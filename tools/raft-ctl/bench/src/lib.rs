@@ -8,6 +8,7 @@
 #![allow(missing_docs, reason = "this is not a stable API")]
 
 mod bottleneck;
+mod chart;
 pub mod check;
 mod clean;
 mod cluster;

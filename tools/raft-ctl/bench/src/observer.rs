@@ -65,6 +65,9 @@ impl ObservedNode {
     }
 }
 
+/// The shortest round trip that was seen from each leader to each follower.
+pub(super) type BestHeartbeats = BTreeMap<(NodeId, NodeId), Duration>;
+
 /// The latest observed state of the cluster.
 #[derive(Default)]
 pub(super) struct ClusterView {
@@ -79,6 +82,7 @@ pub(super) struct ClusterView {
     leader_round_trips: (Duration, u32),
     /// The shortest of them ever.
     best_round_trip: Option<Duration>,
+    pub(super) best_heartbeats: BestHeartbeats,
     /// The latest term with a known leader.
     term: Term,
     snapshot_index: Index,
@@ -153,6 +157,12 @@ impl ClusterView {
     fn detect_changes(&mut self) {
         let now = Instant::now();
         for status in self.nodes.iter().filter_map(|node| node.status.as_deref()) {
+            for (peer, trip) in
+                status.peers.iter().filter_map(|it| Some((it.member.id, it.round_trip?)))
+            {
+                let best = self.best_heartbeats.entry((status.node.id, peer)).or_insert(trip);
+                *best = trip.min(*best);
+            }
             if let Some(leader) = status.leader
                 && status.term > self.term
             {

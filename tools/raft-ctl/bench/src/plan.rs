@@ -204,6 +204,10 @@ impl BenchPlan {
         by_rate.min(by_count).saturating_mul(self.keys_per_request.into())
     }
 
+    pub(super) fn max_in_flight(&self) -> u64 {
+        u64::from(self.client_count) * u64::from(self.pipeline_depth)
+    }
+
     pub(super) fn has_writes(&self) -> bool {
         self.read_ratio < 1.0
     }

@@ -1,25 +1,28 @@
-//! Renders the latency distribution as an SVG percentile plot. Its frame also serves the
-//! [curve](super::curve).
-
-use std::fmt::Write;
+//! Plots a single run: its throughput and latency over time, with the cluster's events, and its
+//! latency by percentile.
 
 use hdrhistogram::Histogram;
-use raft_ctl_core::output::{self, Svg};
+use raft_ctl_core::output::Svg;
 
+use super::chart::{self, AXIS_HEIGHT, LINE_HEIGHT, LatencyAxis, LinearAxis, Panel, RIGHT, TOP};
+use super::observer::{ClusterChange, ClusterEvent};
+use super::print::format_rounded;
 use super::report::BenchReport;
 use super::runner::Measurement;
-use super::timeline::LatencyKind;
+use super::timeline::{LatencyKind, SLICES_PER_SECOND, SecondSummary, Slice};
 
-const WIDTH: f64 = 800.0;
-const HEIGHT: f64 = 440.0;
-
-/// The edges of the plot area.
-pub(super) const LEFT: f64 = 76.0;
-pub(super) const RIGHT: f64 = WIDTH - 36.0;
-const TOP: f64 = 84.0;
-const BOTTOM: f64 = HEIGHT - 52.0;
+const THROUGHPUT_PANEL: Panel = Panel { top: TOP + 10.0, bottom: 240.0 };
+const LATENCY_PANEL: Panel = Panel { top: 285.0, bottom: 430.0 };
+const PERCENTILE_PANEL: Panel =
+    Panel { top: LATENCY_PANEL.bottom + AXIS_HEIGHT + 40.0, bottom: 740.0 };
 
 const POINTS_PER_CURVE: u32 = 240;
+
+/// The slices of a long run are merged into at most this many points.
+const MAX_TIME_POINTS: usize = 600;
+
+/// Later events are only marked by their lines.
+const MAX_LABELLED_EVENTS: usize = 8;
 
 /// The quantiles on the horizontal axis, with their labels.
 const QUANTILE_TICKS: [(f64, &str); 7] = [
@@ -32,164 +35,145 @@ const QUANTILE_TICKS: [(f64, &str); 7] = [
     (0.99999, "99.999 %"),
 ];
 
-/// The colours of the curves on a light and on a dark page.
-const STYLES: (&str, &str) = (
-    ".curve{fill:none;stroke-width:2}.c0{stroke:#0969da}.c1{stroke:#bc4c00}.c2{stroke:#1a7f37}\
-     .c3{stroke:#8250df}.c4{stroke:#bf3989}.c5{stroke:#59636e}",
-    ".c0{stroke:#4493f8}.c1{stroke:#f0883e}.c2{stroke:#3fb950}\
-     .c3{stroke:#ab7df8}.c4{stroke:#db61a2}.c5{stroke:#9198a1}",
-);
-const COLOUR_COUNT: usize = 6;
-
-/// The logarithmic vertical axis.
-#[derive(Clone, Copy)]
-pub(super) struct LatencyAxis {
-    /// The logarithms of the lowest and highest latency in microseconds.
-    min_log: f64,
-    max_log: f64,
+/// Renders the plot as a complete SVG document.
+pub(super) fn render_svg(report: &BenchReport, measurement: &Measurement) -> String {
+    let rate = format_rounded(report.ops_per_second);
+    let shortfall = if report.rate_reached == Some(false) { ", below the rate" } else { "" };
+    let subtitle = format!("{rate} ops/s{shortfall}; {}", report.format_conditions());
+    let titles = (&report.format_title()[..], &subtitle[..]);
+    let mut svg = chart::start_svg("Latency", titles, PERCENTILE_PANEL, &report.warnings);
+    let time_axis = LinearAxis::covering(report.seconds, 10.0);
+    let ticks = time_axis.ticks().map(|(share, label)| (chart::x(share), label));
+    let both_panels = Panel { bottom: LATENCY_PANEL.bottom, ..THROUGHPUT_PANEL };
+    both_panels.draw_x_axis(&mut svg, ticks, "seconds");
+    draw_over_time(
+        &mut svg,
+        time_axis,
+        &time_points(&measurement.second_summaries, report.seconds),
+    );
+    draw_events(&mut svg, time_axis, &report.events);
+    draw_percentiles(&mut svg, measurement);
+    svg.finish()
 }
 
-impl LatencyAxis {
-    pub(super) fn covering(min_us: f64, max_us: f64) -> LatencyAxis {
-        // Extends the range to whole ticks, so that the curve doesn't touch the frame.
-        let min_log = tick_below(min_us.max(1e-3).log10());
-        let max_log = tick_above(max_us.max(1e-3).log10());
-        // The axis spans at least a factor of 2, whose logarithm is about 0.3.
-        LatencyAxis { min_log, max_log: max_log.max(min_log + 0.3) }
-    }
+/// The requests that finished in an interval.
+#[derive(PartialEq, Debug)]
+struct TimePoint {
+    end_seconds: f64,
+    ops_per_second: f64,
+    /// `None` if there were none.
+    max_latency_us: Option<f64>,
+}
 
-    pub(super) fn y(&self, microseconds: f64) -> f64 {
-        let height =
-            (microseconds.max(1e-3).log10() - self.min_log) / (self.max_log - self.min_log);
-        BOTTOM - height.clamp(0.0, 1.0) * (BOTTOM - TOP)
+fn time_points(summaries: &[SecondSummary], seconds: f64) -> Vec<TimePoint> {
+    let slices = Vec::from_iter(summaries.iter().flat_map(|second| second.slices));
+    let slice_seconds = 1.0 / SLICES_PER_SECOND as f64;
+    let run_slices = ((seconds / slice_seconds).round() as usize).max(1);
+    let step = run_slices.div_ceil(MAX_TIME_POINTS);
+    let point_count = (run_slices / step).max(1);
+    let to_point = |number: usize| {
+        // The last point also has the requests that finished after the end.
+        let is_last = number + 1 == point_count;
+        let merged =
+            slices.iter().skip(number * step).take(if is_last { usize::MAX } else { step });
+        let Slice { op_count, max_latency } = merged.copied().fold(Slice::default(), Slice::merge);
+        let start = (number * step) as f64 * slice_seconds;
+        let end_seconds = if is_last { seconds } else { start + step as f64 * slice_seconds };
+        TimePoint {
+            end_seconds,
+            ops_per_second: op_count as f64 / (end_seconds - start).max(1e-6),
+            max_latency_us: (!max_latency.is_zero()).then_some(max_latency.as_secs_f64() * 1e6),
+        }
+    };
+    (0..point_count).map(to_point).collect()
+}
+
+fn draw_over_time(svg: &mut Svg, time_axis: LinearAxis, points: &[TimePoint]) {
+    let x = |point: &TimePoint| chart::x(time_axis.share(point.end_seconds));
+    let peak = points.iter().map(|point| point.ops_per_second).fold(0.0, f64::max);
+    let rate_axis = LinearAxis::covering(peak, 4.0);
+    for (share, label) in rate_axis.ticks() {
+        chart::draw_y_tick(svg, THROUGHPUT_PANEL.y(share), &label);
+    }
+    let rate_y = |point: &TimePoint| THROUGHPUT_PANEL.y(rate_axis.share(point.ops_per_second));
+    chart::draw_line(svg, 0, "", points.iter().map(|point| (x(point), rate_y(point))));
+    THROUGHPUT_PANEL.draw_legend(svg, 0, "ops/s");
+
+    let latencies = points.iter().filter_map(|point| point.max_latency_us);
+    let min_us = latencies.clone().reduce(f64::min).unwrap_or_default();
+    let axis = LatencyAxis::covering(min_us, latencies.fold(0.0, f64::max), LATENCY_PANEL);
+    axis.draw(svg);
+    // While no request finished, the next ones were waiting.
+    let mut latency = None;
+    let line = points.iter().rev().filter_map(|point| {
+        latency = point.max_latency_us.or(latency);
+        Some((x(point), axis.y(latency?)))
+    });
+    chart::draw_line(svg, 0, "", line);
+    LATENCY_PANEL.draw_legend(svg, 0, "slowest request; dotted lines mark finished snapshots");
+}
+
+/// An event of the warm-up stands at the start, since it may affect the first requests.
+fn draw_events(svg: &mut Svg, time_axis: LinearAxis, events: &[ClusterEvent]) {
+    let mut rows = 1..=MAX_LABELLED_EVENTS;
+    for ClusterEvent { at_seconds, change } in events {
+        let share = time_axis.share(*at_seconds).clamp(0.0, 1.0);
+        let x = chart::x(share);
+        let is_snapshot = matches!(change, ClusterChange::Snapshot { .. });
+        let class = if is_snapshot { "dotted" } else { "event" };
+        svg.add_line(class, (x, THROUGHPUT_PANEL.top), (x, LATENCY_PANEL.bottom));
+        if !is_snapshot && let Some(row) = rows.next() {
+            let (x, anchor) = if share < 0.7 { (x + 4.0, "start") } else { (x - 4.0, "end") };
+            let y = THROUGHPUT_PANEL.top + LINE_HEIGHT * row as f64;
+            let attributes = format!("class=\"warning\" text-anchor=\"{anchor}\"");
+            svg.add_text((x, y), &attributes, &change.describe());
+        }
     }
 }
 
 /// Maps quantiles and latencies to plot coordinates.
-struct PlotScale {
+struct PercentileScale {
     /// `-log10(1 - q)` for the highest plotted quantile `q`.
     max_nines: f64,
     axis: LatencyAxis,
 }
 
-impl PlotScale {
-    fn from_histogram(histogram: &Histogram<u64>) -> PlotScale {
-        let axis =
-            LatencyAxis::covering(histogram.min() as f64 / 1e3, histogram.max() as f64 / 1e3);
+impl PercentileScale {
+    fn from_histogram(histogram: &Histogram<u64>) -> PercentileScale {
+        let (min_us, max_us) = (histogram.min() as f64 / 1e3, histogram.max() as f64 / 1e3);
+        let axis = LatencyAxis::covering(min_us, max_us, PERCENTILE_PANEL);
         // N samples resolve quantiles only up to 1 - 1/N.
-        PlotScale { max_nines: (histogram.len().max(10) as f64).log10().min(5.5), axis }
+        PercentileScale { max_nines: (histogram.len().max(10) as f64).log10().min(5.5), axis }
     }
 
     /// The horizontal position of a quantile. Each additional nine takes the same width.
     fn x(&self, quantile: f64) -> f64 {
-        LEFT - (1.0 - quantile).log10() / self.max_nines * (RIGHT - LEFT)
+        chart::x(-(1.0 - quantile).log10() / self.max_nines)
     }
 }
 
-/// Formats a latency without decimal places.
-fn format_axis_label(microseconds: f64) -> String {
-    if microseconds < 1e3 {
-        format!("{microseconds:.0} us")
-    } else if microseconds < 1e6 {
-        format!("{:.0} ms", microseconds / 1e3)
-    } else {
-        format!("{:.0} s", microseconds / 1e6)
-    }
-}
-
-/// Rounds a logarithm down to that of 1, 2 or 5 times a power of ten.
-fn tick_below(logarithm: f64) -> f64 {
-    let decade = logarithm.floor();
-    let steps = [0.0, 2_f64.log10(), 5_f64.log10()];
-    decade + steps.into_iter().rfind(|step| decade + step <= logarithm).unwrap_or(0.0)
-}
-
-/// The ticks are symmetric under negation.
-pub(super) fn tick_above(logarithm: f64) -> f64 {
-    -tick_below(-logarithm)
-}
-
-pub(super) fn start_svg(name: &str, title: &str, subtitle: &str) -> Svg {
-    let mut svg = Svg::new((WIDTH, HEIGHT), name, STYLES);
-    svg.add_text((LEFT, 28.0), "class=\"title\"", &title.replace("  ", ", "));
-    svg.add_text((LEFT, 48.0), "", subtitle);
-    svg
-}
-
-/// Renders the plot as a complete SVG document.
-pub(super) fn render_svg(report: &BenchReport, measurement: &Measurement) -> String {
+fn draw_percentiles(svg: &mut Svg, measurement: &Measurement) {
     let combined = measurement.latencies();
     let reads = measurement.totals.latencies(&[LatencyKind::Read]);
     let writes = measurement.totals.latencies(&[LatencyKind::Write]);
-    let scale = PlotScale::from_histogram(&combined);
+    let scale = PercentileScale::from_histogram(&combined);
     let mut curves = vec![("all", &combined)];
     if !reads.is_empty() && !writes.is_empty() {
         curves.extend([("put", &writes), ("get", &reads)]);
     }
-    let rate = output::format_count(report.ops_per_second.round() as u64);
-    let subtitle = format!("{rate} ops/s; {}", report.format_conditions());
-    let mut svg = start_svg("Latency", &report.format_title(), &subtitle);
     let ticks =
         QUANTILE_TICKS.iter().map(|(quantile, label)| (scale.x(*quantile), label.to_string()));
-    draw_grid(&mut svg, &scale.axis, ticks.filter(|(x, _)| *x <= RIGHT), "percentile of requests");
+    PERCENTILE_PANEL.draw_x_axis(svg, ticks.filter(|(x, _)| *x <= RIGHT), "percentile of requests");
+    scale.axis.draw(svg);
     for (series, (name, histogram)) in curves.iter().enumerate() {
-        draw_curve(&mut svg, &scale, series, histogram);
-        if curves.len() > 1 {
-            draw_legend(&mut svg, series, name);
-        }
+        let points = (0..=POINTS_PER_CURVE).map(|point| {
+            let nines = scale.max_nines * f64::from(point) / f64::from(POINTS_PER_CURVE);
+            let quantile = 1.0 - 10_f64.powf(-nines);
+            (scale.x(quantile), scale.axis.y(histogram.value_at_quantile(quantile) as f64 / 1e3))
+        });
+        chart::draw_line(svg, series, "", points);
+        PERCENTILE_PANEL.draw_legend(svg, series, name);
     }
-    svg.finish()
-}
-
-/// `ticks` are the positions and labels on the horizontal axis.
-pub(super) fn draw_grid(
-    svg: &mut Svg,
-    scale: &LatencyAxis,
-    ticks: impl Iterator<Item = (f64, String)>,
-    axis_title: &str,
-) {
-    for (x, label) in ticks {
-        svg.add_line("grid", (x, TOP), (x, BOTTOM));
-        svg.add_text((x, BOTTOM + 20.0), "text-anchor=\"middle\"", &label);
-    }
-    let middle = f64::midpoint(LEFT, RIGHT);
-    svg.add_text((middle, BOTTOM + 40.0), "text-anchor=\"middle\"", axis_title);
-    for power in scale.min_log.floor() as i32..=scale.max_log.ceil() as i32 {
-        for step in [1.0, 2.0, 5.0] {
-            let microseconds = step * 10_f64.powi(power);
-            let logarithm = microseconds.log10();
-            if (scale.min_log - 0.01..=scale.max_log + 0.01).contains(&logarithm) {
-                let y = scale.y(microseconds);
-                svg.add_line("grid", (LEFT, y), (RIGHT, y));
-                let label = format_axis_label(microseconds);
-                svg.add_text((LEFT - 8.0, y + 4.0), "text-anchor=\"end\"", &label);
-            }
-        }
-    }
-}
-
-fn draw_curve(svg: &mut Svg, scale: &PlotScale, series: usize, histogram: &Histogram<u64>) {
-    let mut points = String::new();
-    for point in 0..=POINTS_PER_CURVE {
-        let quantile =
-            1.0 - 10_f64.powf(-scale.max_nines * f64::from(point) / f64::from(POINTS_PER_CURVE));
-        let latency = histogram.value_at_quantile(quantile) as f64 / 1000.0;
-        write!(points, "{:.1},{:.1} ", scale.x(quantile), scale.axis.y(latency))
-            .expect("writing to a String can't fail");
-    }
-    let (class, points) = (curve_class(series), points.trim_end());
-    svg.add_element(format_args!("<polyline {class} points=\"{points}\"/>\n"));
-}
-
-pub(super) fn curve_class(series: usize) -> String {
-    format!("class=\"curve c{}\"", series % COLOUR_COUNT)
-}
-
-pub(super) fn draw_legend(svg: &mut Svg, series: usize, name: &str) {
-    let x = LEFT + 116.0 * series as f64;
-    let y = TOP - 14.0;
-    svg.add_element(format_args!("<path {} d=\"M{x} {}h18\"/>\n", curve_class(series), y - 4.0));
-    svg.add_text((x + 24.0, y), "", name);
 }
 
 #[cfg(test)]
@@ -206,12 +190,33 @@ mod tests {
             record_latency(&mut histogram, Duration::from_micros(130 + i / 10));
         }
         record_latency(&mut histogram, Duration::from_millis(70));
-        let scale = PlotScale::from_histogram(&histogram);
-        assert!((scale.axis.y(100.0) - BOTTOM).abs() < 0.1, "the tick below the fastest");
-        assert!((scale.axis.y(100_000.0) - TOP).abs() < 0.1, "the tick above the slowest");
-        assert_eq!(scale.x(0.0), LEFT);
+        let scale = PercentileScale::from_histogram(&histogram);
+        let Panel { top, bottom } = PERCENTILE_PANEL;
+        assert!((scale.axis.y(100.0) - bottom).abs() < 0.1, "the tick below the fastest");
+        assert!((scale.axis.y(100_000.0) - top).abs() < 0.1, "the tick above the slowest");
+        assert_eq!(scale.x(0.0), chart::LEFT);
         let width = scale.x(0.9) - scale.x(0.0);
         assert!((scale.x(0.99) - scale.x(0.9) - width).abs() < 0.1, "each nine has the same width");
         assert!(scale.x(0.9999) <= RIGHT);
+    }
+
+    #[test]
+    fn points_keep_every_request_and_the_slowest_of_a_run_of_any_length() {
+        for seconds in [0.004, 0.25, 6.0, 61.37, 4000.0] {
+            let slices = [Slice { op_count: 3, max_latency: Duration::from_millis(1) }; 10];
+            let summary =
+                |second| SecondSummary { second, ops: 30, errors: 0, latency: None, slices };
+            let mut summaries = Vec::from_iter((1..=f64::ceil(seconds) as u64).map(summary));
+            summaries.last_mut().unwrap().slices[9].max_latency = Duration::from_secs(2);
+            let points = time_points(&summaries, seconds);
+            assert!(points.len() <= MAX_TIME_POINTS);
+            let (mut start, mut total) = (0.0, 0.0);
+            for point in &points {
+                total += point.ops_per_second * (point.end_seconds - start);
+                start = point.end_seconds;
+            }
+            assert_eq!((start, total.round() as usize), (seconds, 30 * summaries.len()));
+            assert_eq!(points.last().unwrap().max_latency_us, Some(2e6));
+        }
     }
 }

@@ -38,7 +38,7 @@ impl LatencySummary {
 }
 
 impl ClusterChange {
-    fn describe(self) -> String {
+    pub(super) fn describe(self) -> String {
         match self {
             ClusterChange::Election { node, term } => format!("node {node} elected in term {term}"),
             ClusterChange::Snapshot { .. } => "snapshot".to_owned(),
@@ -260,7 +260,7 @@ impl BenchReport {
             Table::new(&[">SECOND", ">OPS", ">P50", ">P99", ">MAX", ">ERRORS", "EVENTS"]);
         let events_before =
             |second: u64| self.events.partition_point(|event| event.at_seconds < second as f64);
-        for SecondSummary { second, ops, errors, latency } in seconds {
+        for SecondSummary { second, ops, errors, latency, .. } in seconds {
             let events = &self.events[events_before(second - 1)..events_before(*second)];
             let cells = vec![
                 second.to_string(),

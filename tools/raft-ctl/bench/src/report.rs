@@ -10,10 +10,11 @@ use serde::Serialize;
 
 use super::bottleneck::Bottleneck;
 use super::cluster::{ClusterIdentity, TargetCluster};
+use super::counters::FollowerLag;
 use super::latency::LatencySummary;
 use super::ledger::VerificationResult;
 use super::limits::{DiskLimits, LoopbackLimits, round_to_tenth};
-use super::observer::ClusterEvent;
+use super::observer::{ClusterChange, ClusterEvent};
 use super::overhead::GeneratorStats;
 use super::plan::BenchPlan;
 use super::runner::Measurement;
@@ -80,6 +81,10 @@ pub(super) struct BenchReport {
     pub(super) retries: u64,
     /// The voters that were down at any time of the run.
     pub(super) nodes_down: Vec<u16>,
+    /// The followers that were up, but far behind at the end.
+    pub(super) nodes_behind: Vec<FollowerLag>,
+    /// Whether the throughput reached `rate`; null without one.
+    pub(super) rate_reached: Option<bool>,
     pub(super) lease_reads: Option<bool>,
     /// Whether any node is a debug build.
     pub(super) debug_build: Option<bool>,
@@ -217,6 +222,8 @@ impl BenchReport {
             keys_per_second: round_to_tenth(keys_per_second),
             retries: worker_stats.retry_count,
             nodes_down: measurement.nodes_down.clone(),
+            nodes_behind: measurement.nodes_behind.clone(),
+            rate_reached: plan.rate.map(|rate| measurement.has_reached(rate)),
             lease_reads: cluster.lease_reads,
             debug_build: cluster.is_debug_build,
             interrupted: false,
@@ -234,11 +241,34 @@ impl BenchReport {
         BenchReport { warnings: report.collect_warnings(plan), ..report }
     }
 
+    /// A few words on each reason why this run differs from others on the same cluster.
+    pub(super) fn caveats(&self) -> Vec<String> {
+        let is_election = |it: &ClusterEvent| matches!(it.change, ClusterChange::Election { .. });
+        let flags = [
+            (self.rate_reached == Some(false), "not reached"),
+            (self.events.iter().any(is_election), "election"),
+            (self.errors > 0, "errors"),
+            (self.generator.delayed, "generator delayed"),
+            (self.interrupted, "interrupted"),
+        ];
+        let flags = flags.into_iter().filter(|(is_set, _)| *is_set);
+        (flags.map(|(_, text)| text.to_owned()))
+            .chain(self.nodes_down.iter().map(|node| format!("node {node} down")))
+            .chain(self.nodes_behind.iter().map(|lag| format!("node {} behind", lag.node)))
+            .collect()
+    }
+
     /// Lists the conditions that may make the result misleading.
     fn collect_warnings(&self, plan: &BenchPlan) -> Vec<String> {
         let down_warning =
             |node| format!("node {node} was down, so this isn't the result of the whole cluster");
         let mut warnings: Vec<String> = self.nodes_down.iter().map(down_warning).collect();
+        warnings.extend(self.nodes_behind.iter().map(|FollowerLag { node, entries }| {
+            let entries = output::format_count(*entries);
+            format!(
+                "node {node} was {entries} entries behind at the end, so it can't sustain this load"
+            )
+        }));
         warnings.extend(self.debug_build_warning());
         if plan.consistency == Consistency::Lease && plan.read_ratio > 0.0 {
             warnings.extend(self.lease_warning().map(str::to_owned));

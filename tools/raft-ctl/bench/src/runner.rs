@@ -18,7 +18,7 @@ use raft_wire::Consistency;
 use super::bottleneck::RunFigures;
 use super::clean;
 use super::cluster::{TargetCluster, read_log_time};
-use super::counters::{ClusterLoad, CounterSample, MissingLoad, RoundTrip};
+use super::counters::{ClusterLoad, CounterSample, FollowerLag, MissingLoad, RoundTrip};
 use super::interrupt::InterruptHandler;
 use super::ledger::WriteLedger;
 use super::observer::ClusterEvent;
@@ -40,6 +40,10 @@ const MAX_FINAL_STALL: Duration = Duration::from_secs(2);
 /// The cluster keeps up with a rate if its throughput reaches this fraction of the rate.
 const MIN_THROUGHPUT_RATIO: f64 = 0.95;
 
+/// A follower is behind if its lag has grown by more than the requests in flight, and than the
+/// writes of this many seconds.
+const MAX_LAG_SECONDS: f64 = 0.5;
+
 /// The result of one run.
 pub(super) struct Measurement {
     pub(super) plan: BenchPlan,
@@ -50,6 +54,8 @@ pub(super) struct Measurement {
     pub(super) watch_event_count: u64,
     pub(super) cluster_events: Vec<ClusterEvent>,
     pub(super) nodes_down: Vec<u16>,
+    /// The followers that were up, but far behind at the end.
+    pub(super) nodes_behind: Vec<FollowerLag>,
     /// The average number of entries in each write of the leader's log.
     pub(super) entries_per_write: Option<f64>,
     pub(super) started_at: SystemTime,
@@ -76,12 +82,13 @@ impl Measurement {
 
     pub(super) fn figures(&self) -> RunFigures {
         let plan = &self.plan;
-        let max_in_flight = u64::from(plan.client_count) * u64::from(plan.pipeline_depth);
+        let max_in_flight = plan.max_in_flight();
         let rate = self.per_second(self.totals.op_count);
         let latency = self.totals.latencies(&[LatencyKind::Read, LatencyKind::Write]).mean() / 1e9;
         let write_bytes = plan.keys_per_request as usize * (plan.key_bytes + plan.value_bytes);
         RunFigures {
             has_kept_up: plan.rate.is_some_and(|rate| self.has_reached(rate)),
+            lag: self.nodes_behind.iter().copied().max_by_key(|lag| lag.entries),
             max_in_flight,
             // An open loop's latency includes the wait for a free slot. Little's law bounds the rest.
             request_time: latency.min(max_in_flight as f64 / rate),
@@ -163,6 +170,11 @@ impl BenchRunner<'_> {
             counters.entries_per_write_since(&counters_before).filter(|_| plan.has_writes());
         self.ledger.merge(mem::take(&mut outcome.worker_stats.ledger));
         let view = cluster.observer.view();
+        let seconds = outcome.worker_stats.duration.as_secs_f64().max(MAX_LAG_SECONDS);
+        let write_rate = totals.op_count as f64 * (1.0 - plan.read_ratio) / seconds;
+        let max_lag = plan.max_in_flight().max((write_rate * MAX_LAG_SECONDS) as u64);
+        let mut nodes_behind = counters.lags_since(&counters_before, max_lag);
+        nodes_behind.retain(|lag| !view.down_during_run.contains(&lag.node));
         Ok(Measurement {
             plan: plan.clone(),
             totals,
@@ -171,6 +183,7 @@ impl BenchRunner<'_> {
             watch_event_count: outcome.watch_event_count,
             cluster_events: view.events(shared.window.warm_up_end),
             nodes_down: view.down_during_run.iter().copied().collect(),
+            nodes_behind,
             entries_per_write,
             started_at,
             load: counters.load_since(&counters_before, duration),

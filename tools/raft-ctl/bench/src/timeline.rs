@@ -16,6 +16,24 @@ use super::limits::{latency_histogram, record_latency_n};
 
 const SECOND: Duration = Duration::from_secs(1);
 
+/// A failover takes less than a second, so the plot needs shorter intervals.
+pub(super) const SLICES_PER_SECOND: usize = 10;
+const SLICE: Duration = Duration::from_millis(1000 / SLICES_PER_SECOND as u64);
+
+/// The requests that have finished in a fraction of a second.
+#[derive(Clone, Copy, Default, Debug)]
+pub(super) struct Slice {
+    pub(super) op_count: u64,
+    pub(super) max_latency: Duration,
+}
+
+impl Slice {
+    pub(super) fn merge(self, other: Slice) -> Slice {
+        let max_latency = self.max_latency.max(other.max_latency);
+        Slice { op_count: self.op_count + other.op_count, max_latency }
+    }
+}
+
 /// The times that delimit the measurement.
 #[derive(Clone, Copy)]
 pub(super) struct RunWindow {
@@ -52,12 +70,17 @@ pub(super) struct IntervalStats {
     pub(super) failed_count: u64,
     /// The failed attempts, including retried ones.
     pub(super) errors_by_code: BTreeMap<&'static str, u64>,
+    /// Meaningful only for a single second.
+    slices: [Slice; SLICES_PER_SECOND],
 }
 
 impl IntervalStats {
     fn merge(&mut self, other: IntervalStats) {
         for (histogram, other) in self.histograms.iter_mut().zip(other.histograms) {
             *histogram = histogram.take().into_iter().chain(other).reduce(|sum, next| sum + next);
+        }
+        for (slice, other) in self.slices.iter_mut().zip(other.slices) {
+            *slice = slice.merge(other);
         }
         self.op_count += other.op_count;
         self.key_count += other.key_count;
@@ -89,6 +112,8 @@ pub(super) struct SecondSummary {
     pub(super) errors: u64,
     /// `None` if no request finished in this second.
     pub(super) latency: Option<LatencySummary>,
+    #[serde(skip)]
+    pub(super) slices: [Slice; SLICES_PER_SECOND],
 }
 
 /// The pseudo-second that collects the errors of the warm-up.
@@ -100,6 +125,8 @@ pub(super) struct StatsRecorder {
     stats: IntervalStats,
     second: u64,
     second_end: Instant,
+    /// The current one within the second.
+    slice: usize,
     /// A request that finishes after this time adds its latency or error to the last second, but
     /// doesn't count toward throughput.
     pub(super) end: Instant,
@@ -114,6 +141,9 @@ impl StatsRecorder {
             self.second += 1;
             self.second_end += SECOND;
         }
+        let remaining = self.second_end.saturating_duration_since(now);
+        let later_slices = (remaining.as_nanos().saturating_sub(1) / SLICE.as_nanos()) as usize;
+        self.slice = (SLICES_PER_SECOND - 1).saturating_sub(later_slices);
         self.is_past_end = now > self.end;
     }
 
@@ -127,6 +157,8 @@ impl StatsRecorder {
             let histogram =
                 self.stats.histograms[kind as usize].get_or_insert_with(latency_histogram);
             record_latency_n(histogram, latency, count);
+            let slice = &mut self.stats.slices[self.slice];
+            slice.max_latency = slice.max_latency.max(latency);
         }
     }
 
@@ -134,6 +166,7 @@ impl StatsRecorder {
     pub(super) fn record_completion(&mut self, key_count: u64, value_bytes: Option<usize>) {
         if self.second != WARM_UP_SECOND && !self.is_past_end {
             self.stats.op_count += 1;
+            self.stats.slices[self.slice].op_count += 1;
             self.stats.key_count += key_count;
             self.stats.value_bytes += value_bytes.unwrap_or(0) as u64;
             self.stats.miss_count += u64::from(value_bytes.is_none());
@@ -192,6 +225,7 @@ impl Timeline {
             stats: IntervalStats::default(),
             second: WARM_UP_SECOND,
             second_end: window.warm_up_end,
+            slice: 0,
             end: window.end,
             is_past_end: false,
         }
@@ -221,6 +255,7 @@ impl Timeline {
                 ops: stats.op_count,
                 errors: stats.error_count(),
                 latency,
+                slices: stats.slices,
             });
         }
         self.totals.merge(stats);
@@ -261,6 +296,7 @@ mod tests {
         let row = |second: SecondSummary| {
             (second.ops, second.latency.map(|latency| latency.max_us as u64))
         };
+        assert_eq!(seconds[0].slices.map(|slice| slice.op_count), [0, 1, 0, 0, 0, 0, 0, 0, 0, 1]);
         let rows: Vec<_> = seconds.into_iter().map(row).collect();
         // Per second: (completed requests, maximum latency in microseconds).
         assert_eq!(rows, [(2, Some(19)), (0, None), (1, Some(60))]);

@@ -120,6 +120,19 @@ fn lists_measure_each_combination() {
 }
 
 #[test]
+fn points_name_their_load_and_say_if_it_was_not_reached() {
+    let cluster = FakeCluster::start(NodeBehavior::Healthy);
+    let directory = tempfile::tempdir().unwrap();
+    let plot = directory.path().join("curve.svg");
+    let line = "bench put --clients 1 --depth 1 --rate 1k,100M --requests 500 --no-limits";
+    let table = cluster.run_ok(&format!("{line} --plot {}", plot.display()));
+    let row = table.lines().find(|row| row.contains("100,000,000")).unwrap();
+    assert!(row.contains("not reached"), "{table}");
+    let svg = std::fs::read_to_string(plot).unwrap();
+    assert!(svg.contains(">1,000/s") && svg.contains(">100,000,000/s, not reached"), "{svg}");
+}
+
+#[test]
 fn list_keeps_the_results_before_a_failure() {
     let cluster = FakeCluster::start(NodeBehavior::DiskFullAfter(20));
     let output = cluster.run_line("bench put --clients 1,2,3 --requests 20 --no-limits --json");
