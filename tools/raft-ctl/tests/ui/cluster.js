@@ -15,6 +15,11 @@ export const PATIENCE_MS = 60_000;
 
 const FIRST_PORT = 26_100;
 
+/** A loopback address that no other cluster has. */
+function unusedHost() {
+  return `127.${randomInt(1, 255)}.${randomInt(256)}.${randomInt(1, 255)}`;
+}
+
 export class Cluster {
   /** @type {import("node:child_process").ChildProcess[]} */
   processes = [];
@@ -24,17 +29,21 @@ export class Cluster {
 
   /**
    * @param {string} programs The directory of `raft` and `raft-ctl`.
-   * @param {string} host By default, a loopback address that no other cluster has.
+   * @param {{host?: string, hasTls?: boolean}} options
    */
-  constructor(programs, host = `127.${randomInt(1, 255)}.${randomInt(256)}.${randomInt(1, 255)}`) {
+  constructor(programs, { host = unusedHost(), hasTls = false } = {}) {
     this.programs = resolve(programs);
     const lines = ["[Cluster]", "Name = shop", "DataDirectory = ./data", "[Nodes]"];
     lines.push("Node1 = A", "Node2 = B", "Node3 = C");
     for (const [at, label] of ["A", "B", "C"].entries()) {
       lines.push(`[Node.${label}]`, `Host = ${host}`, `Port = ${FIRST_PORT + at + 1}`);
     }
+    if (hasTls) lines.push("[Tls]", "Mode = require");
     writeFileSync(join(this.directory, "raft.ini"), `${lines.join("\n")}\n`);
-    for (const id of [1, 2, 3]) this.start(id);
+    const options = { cwd: this.directory, stdio: /** @type {const} */ ("pipe") };
+    const ctl = join(this.programs, "raft-ctl");
+    if (hasTls) execFileSync(ctl, ["-c", "raft.ini", "tls", "init"], options);
+    this.startAll();
   }
 
   /** Starts a program that ends with this one. @param {string} name @param {string[]} words */
@@ -46,9 +55,18 @@ export class Cluster {
     return child;
   }
 
-  /** @param {number} id */
-  start(id) {
-    this.nodes[id] = this.launch("raft", ["-n", `${id}`]);
+  /** @param {number} id @param {string[]} words */
+  start(id, ...words) {
+    this.nodes[id] = this.launch("raft", ["-n", `${id}`, ...words]);
+  }
+
+  killAll() {
+    return Promise.all([1, 2, 3].map((id) => this.kill(id)));
+  }
+
+  /** @param {string[]} words */
+  startAll(...words) {
+    for (const id of [1, 2, 3]) this.start(id, ...words);
   }
 
   /** @param {number} id */

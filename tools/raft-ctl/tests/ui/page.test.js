@@ -3,7 +3,7 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { readFileSync, writeFileSync } from "node:fs";
+import { readFileSync, rmSync, writeFileSync } from "node:fs";
 import { createServer, request } from "node:http";
 import { connect } from "node:net";
 import { join } from "node:path";
@@ -174,12 +174,13 @@ async function showsKeysAsText() {
   const listed = (await rows(page, "#list")).map(([key, type, , , value]) => [key, type, value]);
   assert.deepEqual(listed, [
     [`odd/${MARKUP}`, "string", MARKUP],
-    ["odd/a\\u{202e}b\\\\&#", "string", "\\u{202e}\\u{1b}[2J"],
+    ["odd/a\\u{202e}b\\\\&#", "string", "escaped\\u{202e}\\u{1b}[2J"],
     ["odd/hash", "hash", "(hash, 1 field)"],
     ["odd/long", "string", "(long value)"],
-    ["odd/\\xff/\\u{0}", "string", "\\xfe\\u{0}"],
+    ["odd/\\xff/\\u{0}", "string", "escaped\\xfe\\u{0}"],
   ]);
-  const values = [MARKUP, listed[1][2], `${MARKUP}\\xff`, "x".repeat(65_536), listed[4][2]];
+  const long = `${"x".repeat(65_536)}and 33.7 KiB more`;
+  const values = [MARKUP, listed[1][2], `${MARKUP}escaped\\xff`, long, listed[4][2]];
   for (const [at, value] of values.entries()) {
     await page.locator("#list tbody a").nth(at).press("Enter");
     await sees(page, "#key:focus h2", listed[at][0] ?? "");
@@ -196,6 +197,142 @@ async function showsKeysAsText() {
   );
 }
 
+/** @param {Page} page @param {string} prefix @param {string} key */
+async function openKey(page, prefix, key) {
+  await page.evaluate(
+    (query) => {
+      location.hash = query;
+    },
+    `#keys?${new URLSearchParams({ prefix, key })}`,
+  );
+  await sees(page, "#key h2", key);
+}
+
+/** The steps that a user with rights to `app/` alone can take. @param {Cluster} at @param {Page} page */
+async function showsValuesAsStored(at, page) {
+  const fields = Array.from({ length: 5000 }, (_, number) => [`field ${number}`, "v"]);
+  await at.import([
+    { key: "app/path", value: "C:\\new" },
+    { key: "app/hash", type: "hash", elements: [["C:\\new", "y".repeat(3072)]] },
+    { key: "app/large", type: "hash", elements: fields },
+  ]);
+  await openKey(page, "app/", "app/hash");
+  const expected = [["C:\\new", `${"y".repeat(1024)}and 2.0 KiB more`]];
+  assert.deepEqual(await rows(page, "#value"), expected);
+  await sees(page, "#key .notice", "only the beginning of long elements");
+  assert.equal((await rows(page, "#list")).at(-1)?.at(-1), "C:\\new");
+  await openKey(page, "app/", "app/large");
+  await sees(page, "#key .notice", /only the first [\d,]+ of 5,000/);
+}
+
+/** @param {Cluster} at @param {Page} page */
+async function keepsKeysCurrent(at, page) {
+  await at.ctl("put app/now/key old");
+  await openKey(page, "app/now/", "app/now/key");
+  await sees(page, "#total", "1 key,");
+  await page.locator("#list tbody a").focus();
+  await at.ctl("put app/now/key new");
+  await at.ctl("put app/now/other v");
+  await sees(page, "#value", "new");
+  await sees(page, "#total", "2 keys");
+  await sees(page, "#list a:focus", "app/now/key");
+  await at.ctl("ttl app/now/key 1s");
+  await sees(page, "#key", "There is no such key");
+
+  await at.killAll();
+  await sees(page, "#keys-notice", "The keys can't be read");
+  assert.ok(await page.locator("#browser").isHidden());
+  at.startAll();
+  await sees(page, "#list", "app/now/other");
+  await page.locator("#keys-notice .notice").waitFor({ state: "detached" });
+}
+
+async function showsCurrentKeys() {
+  const page = await open(await ui.link());
+  await sees(page, "#nodes tr");
+  await showsValuesAsStored(cluster, page);
+  await keepsKeysCurrent(cluster, page);
+  await page.close();
+}
+
+async function admitsThatItIsOld() {
+  const page = await open(await ui.link());
+  await sees(page, "#health", /healthy|problem/);
+  await openKey(page, "app/", "app/path");
+  await page.getByRole("button", { name: "Pause" }).click();
+  await sees(page, "#health", /^paused at \d\d:/);
+  assert.match(await page.title(), /paused/);
+  await sees(page, "#keys-age", "This is out of date");
+  await page.getByRole("button", { name: "resume" }).click();
+  await sees(page, "#health", /healthy|problem/);
+  await page.locator("#keys-age .notice").waitFor({ state: "detached" });
+
+  ui.process.kill("SIGSTOP");
+  try {
+    await sees(page, "#trouble", "raft-ctl ui doesn't answer");
+    await sees(page, "#health", "unknown");
+    await sees(page, "#keys-age", "This is out of date");
+    await sees(page, "#counted", "as of");
+  } finally {
+    ui.process.kill("SIGCONT");
+  }
+  await sees(page, "#health", /healthy|problem/);
+  await page.close();
+}
+
+async function drawsACrashOfAllNodes() {
+  const page = await open(await ui.link());
+  await sees(page, "#nodes .leader");
+  await cluster.killAll();
+  await sees(page, "#lanes .gap.unsure");
+  cluster.startAll();
+  await sees(page, "#outages li", /all nodes exited without shutting down.*Writes stopped for/);
+  await page.locator("#lanes .gap.unsure").waitFor({ state: "detached" });
+
+  // Nobody has told this one when the nodes crashed.
+  const lateUi = cluster.ui();
+  const late = await open(await lateUi.link());
+  await sees(late, "#lanes .gap.unsure");
+  await sees(late, "#outages li", "the start of the outage is unknown");
+  lateUi.process.kill();
+  await Promise.all([page.close(), late.close()]);
+}
+
+async function worksWithTlsUntilARestore() {
+  const secured = new Cluster(cluster.programs, { hasTls: true });
+  try {
+    await secured.leader();
+    await secured.ctl("role set root --admin");
+    await secured.ctl("user add admin --role root");
+    await secured.ctl("role set app --read app/");
+    await secured.ctl("user add app --role app");
+    const token = await secured.ctl("user token app");
+    writeFileSync(join(secured.directory, "app"), token, { mode: 0o600 });
+    await secured.ctl("user enable admin");
+    const page = await open(await secured.ui("--token-file", "app").link());
+    await sees(page, "#reasons", "need the monitor privilege");
+    await showsValuesAsStored(secured, page);
+    await keepsKeysCurrent(secured, page);
+
+    await secured.ctl("snapshot save backup.snap");
+    await secured.killAll();
+    rmSync(join(secured.directory, "data"), { recursive: true });
+    secured.startAll("--restore", "backup.snap");
+    await page.getByRole("link", { name: "Cluster" }).click();
+    await sees(page, "#reasons", /as after a restore.*start raft-ctl ui again/);
+    await eventually(async () => {
+      assert.deepEqual(
+        await page.locator("#nodes .pill").allTextContents(),
+        Array(3).fill("unknown"),
+      );
+    });
+    await sees(page, "#health", "no access");
+    await page.close();
+  } finally {
+    await secured.close();
+  }
+}
+
 async function worksWithoutAMajority() {
   await cluster.ctl("put last words");
   const leader = await cluster.leader();
@@ -210,6 +347,7 @@ async function worksWithoutAMajority() {
   await sees(page, "#keys-notice", "This may be out of date");
   for (const id of gone) cluster.start(id);
   await sees(page, "#health", /healthy|problem/);
+  await page.locator("#keys-notice .notice").waitFor({ state: "detached" });
   await page.close();
 }
 
@@ -299,6 +437,10 @@ try {
   await test("a long commit index covers nothing", fitsALongCommitIndex);
   await test("keys are browsed by keyboard, and stay text", showsKeysAsText);
   await test("without a majority, it says why and shows keys", worksWithoutAMajority);
+  await test("values are shown as stored, and follow changes", showsCurrentKeys);
+  await test("a paused page, or one without answers, says so", admitsThatItIsOld);
+  await test("a crash of all nodes breaks the timeline", drawsACrashOfAllNodes);
+  await test("with TLS and few rights, and after a restore", worksWithTlsUntilARestore);
   await test("other sites and users get nothing", admitsNobodyElse);
   await test("it has the rights of its caller", usesTheRightsOfTheCaller);
 } finally {

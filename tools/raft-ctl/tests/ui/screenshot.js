@@ -4,7 +4,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { Cluster, startBrowser } from "./cluster.js";
 
 const [programs, path] = process.argv.slice(2);
-const cluster = new Cluster(programs, "127.0.0.1");
+const cluster = new Cluster(programs, { host: "127.0.0.1" });
 const browser = await startBrowser();
 try {
   const leader = await cluster.leader();

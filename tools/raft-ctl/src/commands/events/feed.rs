@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::mem;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use raft_ctl_core::commands::cluster_status::{ClusterStatus, QueriedNode};
 use raft_ctl_core::context::Context;
@@ -11,11 +11,14 @@ use raft_ctl_core::error::CliError;
 use raft_ctl_core::parallel::parallel_map;
 
 use super::source::{self, EventSource};
-use super::{ClusterEvents, Event, MissingEvents, SaturatedLeader};
+use super::{ClusterEvents, Event, LeaderSighting, MissingEvents, SaturatedLeader};
 
 /// When a node's cached events reach this count, they are dropped and fetched again. The node
 /// itself retains far fewer, so this bounds memory use.
 const MAX_EVENTS_PER_NODE: usize = 20_000;
+
+/// After a longer time between two polls, they don't show when a leader has exited.
+const MAX_POLL_GAP: Duration = Duration::from_secs(3);
 
 /// A cache of the events of all nodes. If a node stops responding, its events are kept, and it is
 /// listed as missing.
@@ -26,6 +29,7 @@ pub(crate) struct EventFeed {
     missing: Vec<MissingEvents>,
     /// The leader, if it is at its connection limit.
     saturated_leader: Option<SaturatedLeader>,
+    sightings: BTreeMap<u64, LeaderSighting>,
 }
 
 /// The cached events of one node, and the source of further ones.
@@ -52,6 +56,24 @@ impl NodeEvents {
 }
 
 impl EventFeed {
+    /// Notes until when each leader works. If all nodes crash at once, no event shows that time.
+    pub(in crate::commands) fn watch_leader(&mut self, cluster: &ClusterStatus) {
+        if let Some(leader) = cluster.leader().filter(|_| cluster.has_quorum()) {
+            let (node, seen_at) = (leader.node.id.number(), SystemTime::now());
+            self.sightings
+                .insert(leader.term.0, LeaderSighting { node, seen_at, has_exited: false });
+            if self.sightings.len() > MAX_EVENTS_PER_NODE {
+                self.sightings.pop_first();
+            }
+        } else if let Some(sighting) = self.sightings.values_mut().next_back()
+            && sighting.seen_at.elapsed().is_ok_and(|gap| gap < MAX_POLL_GAP)
+        {
+            let mut missing = cluster.nodes.iter().filter_map(missing_if_unreachable);
+            sighting.has_exited |=
+                missing.any(|it| it.node == Some(sighting.node) && it.is_port_closed);
+        }
+    }
+
     /// Polls the nodes that responded to the status request. Returns all events, or `None` if
     /// nothing has changed.
     pub(in crate::commands) fn update(
@@ -120,6 +142,7 @@ impl EventFeed {
                 .filter_map(MissingEvents::unresponsive_node)
                 .collect(),
             saturated_leader: self.saturated_leader,
+            sightings: self.sightings.clone(),
             // The web UI shows it among the health issues.
             transfer_advice: None,
             raft_ctl: None,

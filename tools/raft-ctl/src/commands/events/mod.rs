@@ -9,7 +9,7 @@ mod feed;
 mod narrative;
 mod source;
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::fs;
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -60,10 +60,21 @@ pub(crate) struct ClusterEvents {
     /// The nodes that don't respond, although their processes may still exist.
     pub(crate) unresponsive_nodes: HashSet<u16>,
     pub(crate) saturated_leader: Option<SaturatedLeader>,
+    /// By term. Only `raft-ctl ui` has them, since it keeps polling the nodes.
+    pub(crate) sightings: BTreeMap<u64, LeaderSighting>,
     /// The leadership transfer that would avoid a bad link, according to the nodes' status.
     pub(crate) transfer_advice: Option<String>,
     /// The start of a command for this cluster. `None` if the events come from files alone.
     pub(crate) raft_ctl: Option<String>,
+}
+
+/// When a leader last responded and had a quorum, by this host's clock.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LeaderSighting {
+    pub(crate) node: u16,
+    pub(crate) seen_at: SystemTime,
+    /// Whether its port was closed right afterwards. Otherwise this host may only have lost contact.
+    pub(crate) has_exited: bool,
 }
 
 /// A leader that is at its connection limit. This comes from its status, since no event shows
@@ -200,6 +211,7 @@ pub(super) fn collect_available(
             running_nodes,
             unresponsive_nodes,
             saturated_leader,
+            sightings: BTreeMap::new(),
             transfer_advice,
             raft_ctl,
         },

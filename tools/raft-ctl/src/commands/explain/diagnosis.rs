@@ -13,7 +13,7 @@ use super::formatting::format_leader;
 use super::leader_change::{LeaderChange, Leadership};
 use super::node_fault::NodeFault;
 use super::time_span::TimeSpan;
-use super::timeline::TimedEvent;
+use super::timeline::{TimedEvent, unix_millis};
 use crate::commands::events::field;
 
 /// How long a shutdown may take, from the leadership transfer until the connections are closed.
@@ -72,8 +72,16 @@ impl<'a> LeaderChange<'a> {
         let leader_exited_at = self.stop_event(old.leader).map(|event| event.at);
         let quorum_lost_at = self.quorum_loss(old).map(|loss| loss.silence.start);
         let writes_stopped_at = leader_exited_at.into_iter().chain(quorum_lost_at).min();
+        let writes_stopped_at = writes_stopped_at.or_else(|| self.seen_exit_at(old));
         let code = if self.new.is_some() { CauseCode::Restart } else { CauseCode::Down };
         Some(Cause { code, node: None, message, writes_stopped_at })
+    }
+
+    /// When polls saw the old leader exit, within the bounds that the events give.
+    fn seen_exit_at(&self, old: &Leadership) -> Option<i64> {
+        let seen_at =
+            unix_millis(self.timeline.sighting(old.term).filter(|it| it.has_exited)?.seen_at);
+        Some(seen_at.max(self.last_led_at()?).min(self.ended_at()))
     }
 
     /// Whether the node's process exited between the old leader's last event and the new leader's
@@ -131,6 +139,7 @@ impl<'a> LeaderChange<'a> {
             .inactivity_fault(old.leader, TimeSpan { start: last_led_at, end: self.ended_at() })?;
         let writes_stopped_at = match fault {
             NodeFault::Stopped { at, .. } | NodeFault::Failed { at, .. } => Some(at),
+            NodeFault::Killed { .. } => self.seen_exit_at(old),
             _ => None,
         };
         Some(Cause { writes_stopped_at, ..fault.to_leader_cause(old.leader, last_led_at) })

@@ -20,6 +20,7 @@ use super::cause::{Cause, CauseCode};
 use super::formatting::{format_millis, format_time_of_day, format_timestamp};
 use super::leader_change::LeaderChange;
 use super::silence::ExitEvidence;
+use super::timeline::unix_millis;
 use super::votes::Vote;
 use crate::commands::events::field;
 
@@ -51,6 +52,9 @@ pub(super) struct Election {
     /// The last time at which the old leader is known to have worked.
     #[serde(skip)]
     pub(super) worked_until: i64,
+    /// If nothing shows when writes stopped: the last time at which they are known to have worked.
+    #[serde(skip)]
+    pub(super) unknown_since: Option<i64>,
     /// When the old leader was lost.
     #[serde(skip)]
     pub(super) lost_at: i64,
@@ -87,7 +91,12 @@ impl LeaderChange<'_> {
 
         let last_led_at = self.events_while_leading().map(|event| event.at).max();
         let worked_until = cause.writes_stopped_at.or(last_led_at).unwrap_or(i64::MIN);
+        let unknown_since = self.old.filter(|_| cause.writes_stopped_at.is_none()).map(|old| {
+            let seen_at = self.timeline.sighting(old.term).map(|it| unix_millis(it.seen_at));
+            seen_at.unwrap_or(i64::MIN).max(worked_until).max(old.elected_at).min(lost_at)
+        });
         Election {
+            unknown_since,
             time: format_timestamp(at),
             term: self.new.map(|new| new.term),
             leader: self.new.map(|new| new.leader),

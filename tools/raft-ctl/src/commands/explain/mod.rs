@@ -121,6 +121,11 @@ impl Incident {
         downtime.map_or(0, |Seconds(time)| i64::try_from(time.as_millis()).unwrap_or(i64::MAX))
     }
 
+    fn unknown_since(&self) -> Option<i64> {
+        let Incident::Election(election) = self else { return None };
+        election.unknown_since
+    }
+
     fn cause(&self) -> &Cause {
         match self {
             Incident::Election(election) => &election.cause,
@@ -209,6 +214,8 @@ pub(super) fn summary_paragraphs(cluster_events: &ClusterEvents) -> Vec<Vec<Stri
 #[derive(Serialize)]
 pub(super) struct Outage {
     from_ms: i64,
+    /// Set if it began at an unknown time between this one and `from_ms`.
+    unknown_since_ms: Option<i64>,
     /// `None` if it is ongoing.
     until_ms: Option<i64>,
     severity: Severity,
@@ -243,6 +250,7 @@ pub(super) fn recent_outages(
     }
     let outages = selected.into_iter().zip(group_ranks).map(|(incident, group)| Outage {
         from_ms: incident.started_at(),
+        unknown_since_ms: incident.unknown_since(),
         until_ms: incident.ended_at(),
         severity: incident.severity(),
         group,

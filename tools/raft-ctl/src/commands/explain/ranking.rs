@@ -120,10 +120,15 @@ impl IncidentGroup {
         let total_downtime = format_millis(total_downtime_millis(&self.incidents, all_incidents));
         let is_overload = incidents[0].cause().code == CauseCode::WriteOverload;
         let verb = if is_overload { "slowed" } else { "stopped" };
+        let total = match incidents.iter().filter(|it| it.unknown_since().is_some()).count() {
+            0 => format!("{total_downtime} in all"),
+            count if count == incidents.len() => "an unknown time".to_owned(),
+            count => format!("{total_downtime} in all, not counting {count} of unknown length"),
+        };
         let mut sentences = incidents[0].sentences().to_vec();
         sentences.push(format!(
             "That was the longest of {} such incidents from {first_time} to {last_time}, which \
-             {verb} writes for {total_downtime} in all; --all lists them.",
+             {verb} writes for {total}; --all lists them.",
             incidents.len()
         ));
         vec![sentences]

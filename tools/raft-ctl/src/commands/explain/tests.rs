@@ -20,7 +20,9 @@ use serde_json::Value;
 
 use super::timeline::TimedEvent;
 use super::*;
-use crate::commands::events::{ClusterEvents, Event, MissingEvents, test_event as event};
+use crate::commands::events::{
+    ClusterEvents, Event, LeaderSighting, MissingEvents, test_event as event,
+};
 
 /// The event with which a node becomes the leader.
 const WON_ELECTION: &str = "\"role\",\"reason\":\"won the vote\"";
@@ -179,6 +181,29 @@ fn error_exit_of_all_nodes_is_not_reported_as_shutdown() {
         .output_lines();
     let expected = ": all nodes exited with an error, and were restarted; node 1 said: a bug.";
     assert!(output[0].ends_with(expected), "{output:?}");
+}
+
+#[test]
+fn crash_of_all_nodes_has_an_unknown_start_unless_a_poll_saw_it() {
+    let mut fixture = load_fixture("power_failure");
+    let latest = |fixture: &ClusterEvents| recent_outages(fixture, 1).0.remove(0);
+    let Outage { unknown_since_ms, from_ms, .. } = latest(&fixture);
+    let last_event_ms = unknown_since_ms.expect("no event shows the crash");
+    assert!(last_event_ms + 1000 < from_ms);
+
+    let seen_at = UNIX_EPOCH + Duration::from_millis(last_event_ms as u64 + 100);
+    let sighting = LeaderSighting { node: 1, seen_at, has_exited: false };
+    fixture.sightings.insert(1, sighting);
+    assert_eq!(
+        latest(&fixture).unknown_since_ms,
+        Some(last_event_ms + 100),
+        "only contact was lost"
+    );
+
+    fixture.sightings.insert(1, LeaderSighting { has_exited: true, ..sighting });
+    let outage = latest(&fixture);
+    assert_eq!((outage.unknown_since_ms, outage.from_ms), (None, last_event_ms + 100));
+    assert!(outage.incident.downtime_millis() > 900);
 }
 
 #[test]

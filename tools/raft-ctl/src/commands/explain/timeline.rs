@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::clock_skew;
 use super::formatting::format_nodes;
 use super::time_span::{ONGOING, TimeSpan};
-use crate::commands::events::{ClusterEvents, Event, Field, MissingEvents, field};
+use crate::commands::events::{ClusterEvents, Event, Field, LeaderSighting, MissingEvents, field};
 
 /// Durations in event details are clamped to a hundred years, so that sums of times can't overflow.
 /// The limit is that high because a clock may have been stepped forward from 1970.
@@ -172,6 +172,10 @@ impl<'a> Timeline<'a> {
         let saturated =
             self.cluster_events.saturated_leader.filter(|saturated| saturated.node == node)?;
         Some(unix_millis(saturated.observed_at))
+    }
+
+    pub(super) fn sighting(&self, term: u64) -> Option<&'a LeaderSighting> {
+        self.cluster_events.sightings.get(&term)
     }
 
     pub(super) fn raft_ctl(&self) -> &'a str {

@@ -18,6 +18,7 @@ use raft_ctl_core::output::{self, unescape_bytes};
 use raft_ctl_core::staleness::Staleness;
 use raft_model::LogTime;
 use raft_state::kv::{Inspection, KeyRange, MapKind, RangeQuery, Scan};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::commands::get;
@@ -148,9 +149,9 @@ pub(super) fn list_keys(request: &KeyRequest<'_>, context: &Context) -> Result<V
         let key_info = range.keys.first()?;
         let preview = match &record.content {
             RecordContent::CollectionChunk(collection) => {
-                Some(collections::format_summary(collection))
+                Some(Excerpt::new(collections::format_summary(collection).as_bytes(), usize::MAX))
             }
-            _ => key_info.value.as_ref().map(|value| format_preview(value, PREVIEW_BYTES)),
+            _ => key_info.value.as_ref().map(|value| Excerpt::new(value, PREVIEW_BYTES)),
         };
         let time_to_live = describe_ttl(&key_info.life, response.log_time);
         Some(json!({
@@ -179,23 +180,14 @@ pub(super) fn get_key(request: &KeyRequest<'_>, context: &Context) -> Result<Val
     let (Some(value), Some(expiry)) = (value, &response.answer) else { return Ok(Value::Null) };
     let collection = collection.as_ref();
     let time_to_live = describe_ttl(expiry, response.log_time);
-
-    // Plain text is displayed verbatim, and anything else is escaped.
     let bytes = &value.value;
-    let plain_text = str::from_utf8(bytes).ok().filter(|_| output::is_terminal_safe(bytes));
-    let display_value = match plain_text {
-        Some(text) => text[..ceil_char_boundary(bytes, MAX_DISPLAYED_VALUE_BYTES)].to_owned(),
-        None => escape_for_ui(&bytes[..bytes.len().min(MAX_DISPLAYED_VALUE_BYTES)]),
-    };
     Ok(json!({
         "type": type_name(collection),
         "bytes": collection.map_or(bytes.len() as u64, |collection| collection.memory_bytes),
         "ttl": time_to_live,
         "version": value.version,
         "mod_index": value.mod_index.0,
-        "value": display_value,
-        "is_escaped": plain_text.is_none(),
-        "is_cut": bytes.len() > MAX_DISPLAYED_VALUE_BYTES,
+        "value": Excerpt::new(bytes, MAX_DISPLAYED_VALUE_BYTES),
         "length": collection.map(|collection| collection.length),
         "elements": collection.map(format_elements),
         "stale": staleness.map(Staleness::describe),
@@ -232,22 +224,36 @@ fn type_name(collection: Option<&CollectionChunk>) -> &'static str {
 }
 
 /// Formats the parts of each element of a collection.
-fn format_elements(collection: &CollectionChunk) -> Vec<Vec<String>> {
+fn format_elements(collection: &CollectionChunk) -> Vec<Vec<Excerpt>> {
     // The first part of a stream entry is only a tag that marks it as an entry.
     let skipped_parts = if collection.kind == MapKind::Stream { 1 } else { 0 };
     let mut rows = Vec::new();
     for element in &collection.elements {
         let parts = element.iter().skip(skipped_parts);
-        rows.push(parts.map(|part| format_preview(part, MAX_DISPLAYED_PART_BYTES)).collect());
+        rows.push(parts.map(|part| Excerpt::new(part, MAX_DISPLAYED_PART_BYTES)).collect());
     }
     rows
 }
 
-/// Escapes roughly the first `limit` bytes, and appends "..." if there are more.
-fn format_preview(bytes: &[u8], limit: usize) -> String {
-    let end = ceil_char_boundary(bytes, limit);
-    let ellipsis = if end < bytes.len() { "..." } else { "" };
-    escape_for_ui(&bytes[..end]) + ellipsis
+/// The beginning of a value. The page says whether it is escaped or cut.
+#[derive(PartialEq, Eq, Debug, Serialize)]
+struct Excerpt {
+    text: String,
+    is_escaped: bool,
+    omitted_bytes: usize,
+}
+
+impl Excerpt {
+    /// Takes roughly the first `limit` bytes. Plain text stays as it is.
+    fn new(bytes: &[u8], limit: usize) -> Excerpt {
+        let (shown, omitted) = bytes.split_at(ceil_char_boundary(bytes, limit));
+        let plain_text = str::from_utf8(shown).ok().filter(|_| output::is_terminal_safe(shown));
+        Excerpt {
+            text: plain_text.map_or_else(|| escape_for_ui(shown), str::to_owned),
+            is_escaped: plain_text.is_none(),
+            omitted_bytes: omitted.len(),
+        }
+    }
 }
 
 /// Returns the first position at or after `offset` that doesn't split a UTF-8 character.
@@ -301,9 +307,14 @@ mod tests {
     }
 
     #[test]
-    fn preview_is_truncated_at_char_boundary() {
-        assert_eq!(format_preview("a\u{20ac}b".as_bytes(), 2), "a\u{20ac}...");
-        assert_eq!(format_preview("a\u{20ac}".as_bytes(), 2), "a\u{20ac}");
-        assert_eq!(format_preview(&[0x80; 9], 1), "\\x80\\x80\\x80\\x80...");
+    fn excerpt_is_verbatim_unless_it_says_otherwise() {
+        let excerpt = |bytes: &[u8], limit| {
+            let Excerpt { text, is_escaped, omitted_bytes } = Excerpt::new(bytes, limit);
+            (text, is_escaped, omitted_bytes)
+        };
+        assert_eq!(excerpt(b"C:\\new \"a\"", 20), ("C:\\new \"a\"".to_owned(), false, 0));
+        assert_eq!(excerpt("a\u{20ac}b".as_bytes(), 2), ("a\u{20ac}".to_owned(), false, 1));
+        assert_eq!(excerpt("a\u{20ac}".as_bytes(), 2), ("a\u{20ac}".to_owned(), false, 0));
+        assert_eq!(excerpt(&[0x80; 9], 1), ("\\x80".repeat(4), true, 5));
     }
 }

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::commands::backup;
-use raft_ctl_core::commands::cluster_status::ClusterStatus;
+use raft_ctl_core::commands::cluster_status::{ClusterStatus, QueriedNode};
 use raft_ctl_core::context::Context;
-use raft_ctl_core::diagnose::short_reason;
+use raft_ctl_core::diagnose::{self, short_reason};
 use raft_ctl_core::output::Seconds;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -35,6 +35,11 @@ const MAX_ELECTION_STEPS: usize = 40;
 /// How long to stop requesting load and events if the user lacks the permission. The nodes record
 /// each denial, so repeated requests would flood their logs.
 const DENIAL_BACKOFF: Duration = Duration::from_secs(300);
+
+const OTHER_CLUSTER_ADVICE: &str = "Another cluster runs there, as after a restore. To see that one, \
+                                    start raft-ctl ui again; if raft.ini has a ClusterId, update \
+                                    it first.";
+const CREDENTIALS_ADVICE: &str = "Start raft-ctl ui again with a valid token or certificate.";
 
 /// The latest known state of the cluster.
 #[derive(Default)]
@@ -117,8 +122,13 @@ impl LiveState {
 
 /// Publishes a report at each interval until the process exits.
 pub(super) fn monitor_cluster(context: &Context, publisher: &Sender<LiveState>) {
-    let mut monitor =
-        ClusterMonitor { context, feed: EventFeed::default(), previous_sample: None, denial: None };
+    let mut monitor = ClusterMonitor {
+        context,
+        feed: EventFeed::default(),
+        previous_sample: None,
+        answered_ms: now_ms(),
+        denial: None,
+    };
     loop {
         let started_at = Instant::now();
         monitor.publish_report(publisher);
@@ -131,6 +141,8 @@ struct ClusterMonitor<'a> {
     feed: EventFeed,
     /// Rates are the differences between two samples.
     previous_sample: Option<ClusterSample>,
+    /// When a node last responded, or else when this process started.
+    answered_ms: u64,
     /// While this is set, only the status is requested. It is cleared after [`DENIAL_BACKOFF`].
     denial: Option<PermissionDenial>,
 }
@@ -164,6 +176,9 @@ impl ClusterMonitor<'_> {
             ClusterSample::collect_status(self.context, ClusterStatus::query_all_with_timeout);
         let summary = ClusterSummary::new(&sample.status, self.context);
         sample.retain_selected_node();
+        if sample.status.live_statuses().next().is_some() {
+            self.answered_ms = now_ms();
+        }
         self.request_load(&mut sample);
         let new_timeline = self.update_timeline(&sample.status);
         let load = ClusterLoad::between(self.previous_sample.as_ref(), &sample);
@@ -190,6 +205,7 @@ impl ClusterMonitor<'_> {
 
     /// Returns `None` if the current timeline should be kept.
     fn update_timeline(&mut self, cluster: &ClusterStatus) -> Option<EventTimeline> {
+        self.feed.watch_leader(cluster);
         let is_any_node_up = cluster.live_statuses().next().is_some();
         if self.denial.is_some() || !is_any_node_up {
             return None;
@@ -226,14 +242,31 @@ impl ClusterMonitor<'_> {
         json!({
             "status": summary.status,
             "reasons": summary.health_issues,
+            "answered_ms": self.answered_ms,
             "voters": summary.voters,
             "voters_up": summary.voters_up,
             "contacts": contacts.collect::<Vec<_>>(),
             "load": load.nodes,
             "archive_age_seconds": backup::archive_age(cluster, self.context).map(Seconds),
+            "rejections": cluster.nodes.iter().filter_map(|it| self.describe_rejection(it)).collect::<Vec<_>>(),
             "denial": self.denial.as_ref().map(|denial| &denial.reason),
         })
     }
+
+    /// Says what to do if the node runs, but doesn't let this process in.
+    fn describe_rejection(&self, node: &QueriedNode) -> Option<Value> {
+        let error = node.response.as_ref().err().filter(|error| error.is_shut_out())?;
+        let advice = match diagnose::to_cli_error(error, self.context).code() {
+            ErrorCode::WrongCluster => OTHER_CLUSTER_ADVICE,
+            ErrorCode::Authentication => CREDENTIALS_ADVICE,
+            _ => return None,
+        };
+        Some(json!({ "address": node.endpoint.address.to_string(), "advice": advice }))
+    }
+}
+
+fn now_ms() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
 }
 
 impl EventTimeline {
@@ -267,7 +300,7 @@ impl PlotPoint {
         let sync_latencies =
             load.nodes.iter().filter_map(|node| node.id.zip(node.sync_p99_seconds));
         PlotPoint {
-            time_ms: UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64,
+            time_ms: now_ms(),
             commits_per_second: load.commits_per_second,
             reads_per_second,
             writes_per_second,

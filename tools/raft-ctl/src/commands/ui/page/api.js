@@ -31,11 +31,13 @@
  * @typedef {object} Report
  * @property {Status} status
  * @property {{code: string, message: string}[]} reasons
+ * @property {number} answered_ms When a node last answered.
  * @property {number} voters
  * @property {number} voters_up
  * @property {{id: number, leader: number | null, heard_seconds: number | null, role_seconds: number}[]} contacts
  * @property {{id: number | null, heartbeats_per_second: number | null, memory_bytes: number | null}[]} load
  * @property {number | null} archive_age_seconds Of the continuous backup, if there is one.
+ * @property {{address: string, advice: string}[]} rejections The nodes that don't let this one in.
  * @property {string | null} denial Why the user may not see load and events.
  *
  * @typedef {object} Point
@@ -50,6 +52,7 @@
  * @typedef {object} Outage An incident as `explain --json` prints it.
  * @property {"election" | "pause"} kind
  * @property {number} from_ms
+ * @property {number | null} unknown_since_ms Set if it began between this time and `from_ms`.
  * @property {number | null} until_ms
  * @property {"ongoing" | "major" | "minor"} severity
  * @property {number} group The rank of its group of similar incidents, from 0.
@@ -67,7 +70,8 @@
  *
  * @typedef {{prefix: string, keys: number, bytes: number}} Prefix
  * @typedef {Prefix & {is_complete: boolean, prefixes: Prefix[], left_out: number}} Prefixes
- * @typedef {{key: string, type: string, bytes: number, ttl: string, preview: string | null}} Row
+ * @typedef {{text: string, is_escaped: boolean, omitted_bytes: number}} Excerpt
+ * @typedef {{key: string, type: string, bytes: number, ttl: string, preview: Excerpt | null}} Row
  * @typedef {{keys: Row[], next: string | null, stale: string | null}} List
  *
  * @typedef {object} Key
@@ -76,15 +80,16 @@
  * @property {string} ttl
  * @property {number} version
  * @property {number} mod_index
- * @property {string} value
- * @property {boolean} is_escaped
- * @property {boolean} is_cut
+ * @property {Excerpt} value
  * @property {number | null} length
- * @property {string[][] | null} elements
+ * @property {Excerpt[][] | null} elements
  * @property {string | null} stale
  *
  * @typedef {{enter: {token: string}, live: Live, prefixes: Prefixes, keys: List, key: Key | null}} Answers
  */
+
+/** What the page shows counts as out of date if no answer has confirmed it for this long. */
+export const MAX_AGE_MS = 5000;
 
 /** The program has answered with an error. */
 export class Refusal extends Error {

@@ -50,15 +50,21 @@ export function field(id) {
 }
 
 /**
- * Sets the children of an element. Unchanged ones stay, with their selection and focus.
+ * Sets the children of an element. Unchanged ones stay, with their selection and focus. The given
+ * ones may be taken apart.
  * @param {string} id @param {Child[]} children
  */
 export function fill(id, ...children) {
-  const [parent, fresh] = [byId(id), nodes(children)];
+  update(byId(id), nodes(children));
+}
+
+/** @param {Node} parent @param {Node[]} fresh */
+function update(parent, fresh) {
   fresh.forEach((child, place) => {
     const old = parent.childNodes[place];
-    if (!old) parent.append(child);
-    else if (!old.isEqualNode(child)) old.replaceWith(child);
+    if (!old) parent.appendChild(child);
+    else if (old.cloneNode().isEqualNode(child.cloneNode())) update(old, [...child.childNodes]);
+    else old.replaceWith(child);
   });
   while (parent.childNodes.length > fresh.length) parent.lastChild?.remove();
 }

@@ -1,15 +1,23 @@
-// Keys by prefix. What is shown is in the address, so links, Back and Reload work.
+// Keys by prefix. What is shown is in the address, so links, Back and Reload work. It is read again
+// and again, and says so when it is old.
 
-/** @import { Key, List, Prefixes } from "./api.js" */
-import { ask, Refusal } from "./api.js";
+/** @import { Excerpt, Key, List, Prefixes } from "./api.js" */
+import { ask, MAX_AGE_MS, Refusal } from "./api.js";
 import { byId, fact, field, fill, html, notice, visible } from "./dom.js";
-import { bytes, count, counted } from "./format.js";
+import { bytes, clock, count, counted } from "./format.js";
+
+const REFRESH_MS = 1000;
+/** Counting reads all keys, so it is followed by a pause of this many times its duration. */
+const COUNT_PAUSE_FACTOR = 20;
+const MAX_COUNT_PAUSE_MS = 300_000;
+/** A request through a broken tunnel may never end by itself. */
+const [READ_TIMEOUT_MS, COUNT_TIMEOUT_MS] = [30_000, 300_000];
 
 /** Ends the requests for the address before. */
 let requests = new AbortController();
-/** The prefix whose sums are shown. Counting again would read all its keys. @type {string | null} */
+/** The sums that are shown. @type {{prefix: string, atMs: number, nextMs: number} | null} */
 let summed = null;
-/** @type {string | null} */
+/** The list that is shown. @type {{address: string, atMs: number} | null} */
 let listed = null;
 
 /** @param {Record<string, string>} query */
@@ -20,6 +28,11 @@ function address(query) {
 /** @param {Record<string, string>} query @param {string} text */
 function link(query, text, style = "data") {
   return html("a", { href: address(query), class: style }, text);
+}
+
+/** @param {AbortSignal} signal @param {number} ms */
+function within(signal, ms) {
+  return AbortSignal.any([signal, AbortSignal.timeout(ms)]);
 }
 
 /** @param {string} text */
@@ -34,50 +47,119 @@ function table(names, rows) {
   return html("table", {}, html("thead", {}, html("tr", {}, ...heads)), body);
 }
 
-/** @param {URLSearchParams} query */
-export async function showKeys(query) {
+/** Stops reading. What is shown stays. */
+export function stopKeys() {
+  requests.abort();
+}
+
+/** @param {URLSearchParams} query @param {boolean} isPaused Whether to read only once. */
+export function showKeys(query, isPaused) {
   const [prefix, from, key] = ["prefix", "from", "key"].map((name) => query.get(name) ?? "");
   requests.abort();
   requests = new AbortController();
   const { signal } = requests;
-  const hadFocus = byId("browser").contains(document.activeElement);
+  let takesFocus = byId("browser").contains(document.activeElement);
   field("prefix").value = visible(prefix);
   showPath(prefix);
-  if (listed !== address({ prefix, from })) fill("list", dim("Reading the keys..."));
-  if (summed !== prefix) {
+  if (listed?.address !== address({ prefix, from })) {
+    listed = null;
+    byId("key").hidden = true;
+    fill("list", dim("Reading the keys..."));
+  }
+  if (summed?.prefix !== prefix) {
     summed = null;
     fill("total");
     fill("prefixes", dim("Counting the keys..."));
   }
-  try {
-    const list = await ask("keys", { prefix, from }, signal);
-    const found = key ? await ask("key", { key }, signal) : null;
-    const stale = list.stale ?? found?.stale;
-    const why = `It comes from a single node, and no majority has confirmed it: ${stale}.`;
-    fill("keys-notice", stale && notice("warn", "This may be out of date.", why));
-    byId("browser").hidden = false;
-    byId("key").hidden = !key;
-    showList(list, prefix, from);
-    showKey(key, found, { prefix, from });
-    if (hadFocus) byId(key ? "key" : "list").focus();
-    if (summed !== prefix) showPrefixes(await ask("prefixes", { prefix }, signal));
-    summed = prefix;
-  } catch (error) {
-    if (!signal.aborted) showError(error, prefix);
-  }
+  let isCounting = false;
+  const refresh = async () => {
+    await readKeys({ prefix, from }, key, within(signal, READ_TIMEOUT_MS));
+    if (takesFocus) byId(key ? "key" : "list").focus();
+    // A long count doesn't hold up the keys.
+    if (isCounting) return;
+    isCounting = true;
+    countKeys(prefix, signal).finally(() => {
+      isCounting = false;
+    });
+  };
+  /** @param {() => Promise<void>} read */
+  const repeat = async (read) => {
+    const isFinal = await read().then(
+      () => false,
+      (error) => signal.aborted || showError(error, prefix),
+    );
+    takesFocus = false;
+    const next = () => signal.aborted || repeat(document.hidden ? async () => {} : refresh);
+    if (!isFinal && !isPaused) setTimeout(next, REFRESH_MS);
+  };
+  repeat(refresh);
 }
 
-/** @param {unknown} error @param {string} prefix */
+/** @param {{prefix: string, from: string}} place @param {string} key @param {AbortSignal} signal */
+async function readKeys(place, key, signal) {
+  const list = await ask("keys", place, signal);
+  const found = key ? await ask("key", { key }, signal) : null;
+  const stale = list.stale ?? found?.stale;
+  const why = `It comes from a single node, and no majority has confirmed it: ${stale}.`;
+  fill("keys-notice", stale && notice("warn", "This may be out of date.", why));
+  byId("browser").hidden = false;
+  byId("key").hidden = !key;
+  listed = { address: address(place), atMs: Date.now() };
+  showList(list, place.prefix, place.from);
+  showKey(key, found, place);
+  showAge();
+}
+
+/** Counts if that is due. @param {string} prefix @param {AbortSignal} signal */
+async function countKeys(prefix, signal) {
+  const atMs = Date.now();
+  if (summed && atMs < summed.nextMs) return;
+  let pauseMs = 0;
+  try {
+    showPrefixes(await ask("prefixes", { prefix }, within(signal, COUNT_TIMEOUT_MS)));
+    pauseMs = Math.min(MAX_COUNT_PAUSE_MS, (Date.now() - atMs) * COUNT_PAUSE_FACTOR);
+  } catch (error) {
+    if (signal.aborted) return;
+    fill("total");
+    fill("prefixes", dim(`The keys can't be counted: ${messageOf(error)}`));
+  }
+  summed = { prefix, atMs, nextMs: Date.now() + pauseMs };
+  showAge();
+}
+
+/** Says when the keys were read and counted, unless that was just now. */
+export function showAge() {
+  /** @param {{atMs: number} | null} shown */
+  const timeIfOld = (shown) => shown && Date.now() - shown.atMs > MAX_AGE_MS && clock(shown.atMs);
+  const [readAt, countedAt] = [listed, summed].map(timeIfOld);
+  const text = `The keys were read at ${readAt} UTC, and may have changed or expired since.`;
+  fill("keys-age", readAt && notice("warn", "This is out of date.", text));
+  fill("counted", countedAt && `as of ${countedAt} UTC`);
+}
+
+/** @param {unknown} error */
+function messageOf(error) {
+  return error instanceof Error ? error.message : "";
+}
+
+/**
+ * @param {unknown} error @param {string} prefix
+ * @returns {boolean} Whether to give up. The nodes record each denial.
+ */
 function showError(error, prefix) {
   byId("browser").hidden = true;
+  listed = null;
+  showAge();
   if (error instanceof Refusal && error.status === 403) {
     const title = `You may not read ${prefix ? "these" : "all"} keys.`;
     const advice = "The monitor privilege shows no keys. If you may read a prefix, enter it above.";
-    return fill("keys-notice", notice("warn", title, advice), dim(error.message));
+    fill("keys-notice", notice("warn", title, advice), dim(error.message));
+  } else {
+    const hint = error instanceof Refusal && error.hint;
+    const failure = notice("bad", "The keys can't be read:", messageOf(error));
+    fill("keys-notice", failure, hint && dim(hint));
   }
-  const hint = error instanceof Refusal && error.hint;
-  const message = error instanceof Error ? error.message : "";
-  fill("keys-notice", notice("bad", "The keys can't be read:", message), hint && dim(hint));
+  return error instanceof Refusal && error.status < 500;
 }
 
 /** @param {string} prefix */
@@ -115,10 +197,9 @@ function showPrefixes(sums) {
 
 /** @param {List} list @param {string} prefix @param {string} from */
 function showList({ keys, next }, prefix, from) {
-  listed = address({ prefix, from });
   const rows = keys.map((row) => {
-    const style = row.type === "string" && row.preview !== null ? "data" : "dim";
-    const preview = html("span", { class: style }, row.preview ?? "(long value)");
+    const value = row.type === "string" && row.preview && excerpt(row.preview);
+    const preview = value || html("span", { class: "dim" }, row.preview?.text ?? "(long value)");
     return [
       html("td", { class: "name" }, link({ prefix, from, key: row.key }, row.key)),
       html("td", {}, row.type),
@@ -141,6 +222,18 @@ function showList({ keys, next }, prefix, from) {
   );
 }
 
+/** A value, with a mark if it isn't exactly what is stored. @param {Excerpt} value */
+function excerpt({ text, is_escaped, omitted_bytes }) {
+  const isEscaped = is_escaped || visible(text) !== text;
+  return html(
+    "span",
+    {},
+    isEscaped && html("small", { class: "mark" }, "escaped"),
+    html("span", { class: "data" }, text),
+    omitted_bytes > 0 && html("small", { class: "mark" }, `and ${bytes(omitted_bytes)} more`),
+  );
+}
+
 /** @param {string} name @param {Key | null} key @param {Record<string, string>} list */
 function showKey(name, key, list) {
   const title = html("h2", { class: "data" }, name);
@@ -156,25 +249,25 @@ function showKey(name, key, list) {
     fact("Version", count(key.version)),
     fact("Changed by entry", count(key.mod_index)),
   );
-  const rows = key.elements?.map((words) => {
-    return html("tr", {}, ...words.map((word) => html("td", { class: "data" }, word)));
+  const { elements, length } = key;
+  const rows = elements?.map((parts) => {
+    return html("tr", {}, ...parts.map((part) => html("td", {}, excerpt(part))));
   });
-  const value = rows ? html("table", {}, html("tbody", {}, ...rows)) : key.value;
-  const isCut = key.is_cut || (rows?.length ?? 0) < (key.length ?? 0);
-  fill(
-    "key",
-    heading,
-    facts,
-    html("div", { id: "value", class: "data" }, value),
-    key.is_escaped && dim("Binary and control characters are shown as escapes."),
-    isCut && dim("This is only the beginning. raft-ctl export prints all of it."),
-  );
+  const value = rows ? html("table", {}, html("tbody", {}, ...rows)) : excerpt(key.value);
+  const cuts = [
+    (rows?.length ?? 0) < (length ?? 0) && `the first ${count(rows?.length)} of ${count(length)}`,
+    elements?.flat().some((part) => part.omitted_bytes) && "the beginning of long elements",
+    key.value.omitted_bytes > 0 && "the beginning",
+  ].filter(Boolean);
+  const advice = "raft-ctl export prints all of it.";
+  const cut = cuts.length > 0 && notice("warn", `This is only ${cuts.join(", and ")}.`, advice);
+  fill("key", heading, facts, cut, html("div", { id: "value" }, value));
 }
 
 byId("search").addEventListener("submit", (event) => {
   event.preventDefault();
   const query = { prefix: field("prefix").value };
   summed = null;
-  if (location.hash === address(query)) showKeys(new URLSearchParams(query));
+  if (location.hash === address(query)) dispatchEvent(new HashChangeEvent("hashchange"));
   else location.hash = address(query);
 });

@@ -66,10 +66,10 @@ export function showDiagram(report, steps) {
     const node = report.status.nodes[number];
     return svg(
       "g",
-      { class: `node ${roleOf(node)}`, transform: `translate(${x} ${y})` },
+      { class: `node ${roleOf(node, report)}`, transform: `translate(${x} ${y})` },
       svg("circle", { r: RADIUS }),
       svg("text", { class: "id", y: 6 }, `${node.id ?? "?"}`),
-      svg("text", { y: y < 125 ? -RADIUS - 7 : RADIUS + 15 }, roleOf(node)),
+      svg("text", { y: y < 125 ? -RADIUS - 7 : RADIUS + 15 }, roleOf(node, report)),
     );
   });
   fill("circles", ...circles);

@@ -103,10 +103,9 @@ function plot(id, format, minTop, all) {
     const value = html("strong", {}, format(valueAt(point)));
     return html("li", { class: `series-${number % COLOURS}` }, `${name} `, value);
   });
+  const texts = [clock(point.time_ms), ...legend.map((it) => it.textContent)];
+  slider(id).ariaValueText = texts.join(", ");
   fill(`${id}-legend`, ...legend, hasCursor && html("li", { class: "at" }, clock(point.time_ms)));
-  slider(id).ariaValueText = [clock(point.time_ms), ...legend.map((it) => it.textContent)].join(
-    ", ",
-  );
 }
 
 /** @param {number | undefined} ms */

@@ -11,14 +11,17 @@ const DAY_MS = 86_400_000;
 /** The groups, by name, whose further incidents the user has unfolded. @type {Set<string>} */
 const unfolded = new Set();
 
-/** @param {Report} report @param {History} history @param {number} nowMs */
-export function showTimeline(report, { outages, remarks }, nowMs) {
+/**
+ * @param {Report} report @param {History} history @param {number} nowMs
+ * @param {number | null} silentSinceMs Set while no node answers.
+ */
+export function showTimeline(report, { outages, remarks }, nowMs, silentSinceMs) {
   const spanMs = Number(field("span").value) * 1000;
   // A node's clock may be ahead of this one.
   const end = Math.max(nowMs, ...outages.map((outage) => outage.until_ms ?? outage.from_ms));
   const first = Math.min(end - 10_000, ...outages.map((outage) => outage.from_ms));
   const begin = Number.isFinite(spanMs) ? end - spanMs : first - (end - first) / 50;
-  drawLanes(report, outages, begin, end);
+  drawLanes(report, outages, { begin, end, knownUntil: silentSinceMs ?? end });
   const shown = outages.filter((outage) => (outage.until_ms ?? end) >= begin);
   const items = groups(shown).map(item);
   const none = report.denial
@@ -63,19 +66,30 @@ function paragraph({ sentences: [answer, ...details] }) {
 /** The other incidents of a group. @param {Outage[]} group The newest first. @param {Outage} longest */
 function folded(group, longest) {
   const total = duration(group.reduce((sum, outage) => sum + stopped(outage), 0));
-  const last = clock(group[0].from_ms, true);
-  const sum = `${count(group.length)} such incidents, ${total} in all, the last at ${last}`;
+  const unknown = group.filter((outage) => outage.unknown_since_ms !== null).length;
+  const parts = [
+    `${count(group.length)} such incidents`,
+    unknown < group.length && `${total} in all`,
+    unknown > 0 && `${unknown < group.length ? `and ${unknown}` : "all"} of unknown length`,
+    `the last at ${clock(group[0].from_ms, true)}`,
+  ];
+  const sum = parts.filter(Boolean).join(", ");
   const others = group.filter((outage) => outage !== longest).map(paragraph);
-  // A group's rank may change, and the row is made anew whenever it gets another incident.
+  // A group's rank may change.
   const { kind, severity, cause } = longest;
   const name = [kind, severity, cause.code, cause.node].join();
-  const state = unfolded.has(name) ? { open: "" } : undefined;
+  const state = { "data-group": name, ...(unfolded.has(name) && { open: "" }) };
   const details = html("details", state, html("summary", {}, sum), ...others);
   details.addEventListener("toggle", () => {
     if (details.hasAttribute("open")) unfolded.add(name);
     else unfolded.delete(name);
   });
   return details;
+}
+
+/** @param {Outage} outage */
+function workedUntil(outage) {
+  return outage.unknown_since_ms ?? outage.from_ms;
 }
 
 /**
@@ -85,22 +99,26 @@ function folded(group, longest) {
 function leaderships({ status, contacts }, outages, end) {
   const elections = outages.filter((outage) => outage.kind === "election");
   const all = elections.map(({ leader, term, until_ms }, at) => {
-    return { leader, term, from: until_ms ?? end, until: elections[at - 1]?.from_ms ?? end };
+    const next = elections[at - 1];
+    return { leader, term, from: until_ms ?? end, until: next ? workedUntil(next) : end };
   });
   const oldest = elections.at(-1);
   if (oldest) {
-    const { previous_leader: leader, previous_term: term, from_ms: until } = oldest;
-    return [...all, { leader, term, from: -Infinity, until }];
+    const { previous_leader: leader, previous_term: term } = oldest;
+    return [...all, { leader, term, from: -Infinity, until: workedUntil(oldest) }];
   }
   const seconds = contacts.find((contact) => contact.id === status.leader)?.role_seconds;
   if (seconds === undefined) return [];
   return [{ leader: status.leader, term: status.term, from: end - seconds * 1000, until: end }];
 }
 
-/** @param {Report} report @param {Outage[]} outages @param {number} begin @param {number} end */
-function drawLanes(report, outages, begin, end) {
+/**
+ * @param {Report} report @param {Outage[]} outages
+ * @param {{begin: number, end: number, knownUntil: number}} times
+ */
+function drawLanes(report, outages, { begin, end, knownUntil }) {
   const { width } = byId("lanes").getBoundingClientRect();
-  const led = leaderships(report, outages, end).filter((it) => it.until > begin);
+  const led = leaderships(report, outages, knownUntil).filter((it) => it.until > begin);
   const ids = [...report.status.nodes.map((node) => node.id), ...led.map((it) => it.leader)];
   const nodes = [...new Set(ids.flatMap((id) => id ?? []))].sort((a, b) => a - b);
   const height = nodes.length * LANE;
@@ -119,11 +137,19 @@ function drawLanes(report, outages, begin, end) {
       length > 7 * label.length && svg("text", { class: "term", x: x(from) + 7, y: y + 13 }, label),
     ];
   });
-  const gaps = outages.map(({ from_ms, until_ms }) => {
-    const length = Math.max(3, x(until_ms ?? end) - x(from_ms));
-    const box = { class: "gap", x: x(from_ms), y: 0, width: length, height };
-    return (until_ms ?? end) >= begin && svg("rect", box);
-  });
+  /** @param {string} style @param {string} label @param {number} from @param {number} until */
+  const band = (style, label, from, until) => {
+    const length = Math.max(3, x(until) - x(from));
+    const box = { class: style, x: x(from), y: 0, width: length, height };
+    const place = { x: x(from) + 7, y: height / 2 + 4 };
+    const text = length > 7 * label.length && svg("text", place, label);
+    return until >= begin && svg("g", {}, svg("rect", box), text);
+  };
+  const gaps = outages.flatMap(({ unknown_since_ms: since, from_ms, until_ms }) => [
+    since !== null && band("gap unsure", "stopped at an unknown time", since, from_ms),
+    band("gap", "", from_ms, until_ms ?? end),
+  ]);
+  if (knownUntil < end) gaps.push(band("gap unsure", "no node answers", knownUntil, end));
   const ticks = (width > 700 ? [0, 0.25, 0.5, 0.75, 1] : [0, 1]).map((share) => {
     const ms = begin + share * (end - begin);
     const anchor = share === 0 ? "start" : share === 1 ? "end" : "middle";
