@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Self
 
@@ -21,6 +21,8 @@ from clients import etcd_call, redis_call
 from disks import Disk
 from links import Links
 from processes import (
+    ROOT,
+    TARGET,
     TIMEOUT_S,
     clean_environment,
     cpu_times_ns,
@@ -36,6 +38,7 @@ HEARTBEAT_MS = 50
 # Below the ephemeral ports, so that no connection takes the port of a node that is being restarted.
 PORTS = itertools.cycle(range(23000, 24000))
 DURABLE_REDIS = ("save ''", "appendonly yes", "appendfsync always")
+VALKEY_PACKAGE = "valkey-server=9.1"
 
 
 def is_free(port: int) -> bool:
@@ -59,6 +62,12 @@ def require_installed(program: str, package: str) -> str:
     if not shutil.which(program):
         raise SystemExit(f"{program} isn't on the PATH: install Debian's {package}")
     return program
+
+
+@cache
+def install_valkey() -> Path:
+    run([ROOT / "tools/setup/conda-install", TARGET / "valkey", VALKEY_PACKAGE])
+    return TARGET / "valkey/bin/valkey-server"
 
 
 @dataclass(frozen=True)
@@ -345,19 +354,25 @@ class RedisServer(Cluster):
         self.serve(self.ports[0], [*DURABLE_REDIS, "repl-diskless-sync-delay 0"])
 
     def serve(self, port: int, settings: list[str], *flags: str) -> None:
-        directory = self.directory / str(port)
-        directory.mkdir()
+        directory = self.directory / self.data_name(len(self.processes))
+        directory.mkdir(exist_ok=True)
         config = directory / "redis.conf"
         config.write_text("\n".join(["bind 127.0.0.1", f"port {port}", f'dir "{directory}"', *settings]))
-        self.spawn([require_installed("redis-server", "redis-server"), config, *flags])
+        self.spawn([self.program(), config, *flags])
         self.wait_for_port(port)
+
+    def program(self) -> str:
+        return require_installed("redis-server", "redis-server")
+
+    def data_name(self, index: int) -> str:
+        return f"data-{index + 1}"
 
     def leader(self) -> int:
         return 0
 
 
-class SentinelCluster(RedisServer):
-    """A Redis primary, two replicas and three sentinels."""
+class ReplicatedRedis(RedisServer):
+    """A primary and two replicas."""
 
     nodes = NODES
 
@@ -368,6 +383,27 @@ class SentinelCluster(RedisServer):
             self.serve(port, [*DURABLE_REDIS, f"replicaof 127.0.0.1 {primary}"])
         for port in replicas:
             wait_for(partial(self.is_replicating, port), "starting a Redis replica")
+
+    @staticmethod
+    def is_replicating(port: int) -> bool:
+        """A replica rewrites its append-only file after it has connected."""
+        info = redis_call(port, "INFO", "replication", "persistence")
+        return all(line in info for line in ("master_link_status:up", "aof_rewrite_in_progress:0", "aof_rewrite_scheduled:0"))
+
+
+class ValkeyCluster(ReplicatedRedis):
+    """Debian 12's Redis lacks `WAITAOF`."""
+
+    def program(self) -> str:
+        return str(install_valkey())
+
+
+class SentinelCluster(ReplicatedRedis):
+    """A Redis primary, two replicas and three sentinels."""
+
+    def start(self) -> None:
+        super().start()
+        primary, *replicas = self.ports
         self.sentinels = free_ports(NODES)
         for port in self.sentinels:
             lines = [f"monitor m 127.0.0.1 {primary} 2", f"myid {port:040}"]
@@ -376,10 +412,6 @@ class SentinelCluster(RedisServer):
             lines += [f"known-replica m 127.0.0.1 {replica}" for replica in replicas]
             lines += [f"known-sentinel m 127.0.0.1 {other} {other:040}" for other in self.sentinels if other != port]
             self.serve(port, [f"sentinel {line}" for line in lines], "--sentinel")
-
-    @staticmethod
-    def is_replicating(port: int) -> bool:
-        return "master_link_status:up" in redis_call(port, "INFO", "replication")
 
     def leader(self) -> int:
         return self.ports.index(int(redis_call(self.sentinels[0], "SENTINEL", "get-master-addr-by-name", "m")[1]))

@@ -1,5 +1,6 @@
 """Notices what competes with a measurement: the hypervisor, and the other processes of this host."""
 
+import ctypes
 import os
 import time
 from contextlib import suppress
@@ -13,6 +14,7 @@ MAX_OTHER_DISK_BYTES_PER_S = 2 << 20
 # A shorter measurement counts as this long, because the kernel reports whole ticks.
 MIN_SECONDS = 1
 PF_KTHREAD = 0x200000
+PR_SET_CHILD_SUBREAPER = 36
 
 
 @dataclass(frozen=True)
@@ -34,6 +36,12 @@ class HostUsage:
         if (disk := (self.other_disk_bytes - earlier.other_disk_bytes) / seconds) > MAX_OTHER_DISK_BYTES_PER_S:
             reasons.append(f"other processes read and wrote {disk / 2**20:.0f} MiB/s")
         return reasons
+
+
+def adopt_orphans() -> None:
+    """Otherwise the Lua interpreter of a killed node would pass to init, and its CPU time count as another's."""
+    if ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) != 0:
+        raise SystemExit("this process can't become a subreaper")
 
 
 def read_other_processes(proc: Path, own_pid: int) -> dict[int, list[str]]:

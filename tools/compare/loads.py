@@ -61,6 +61,13 @@ def redis_benchmark(port: int, clients: int, depth: int, requests: int, keys: in
     return {"rate": float(report["rps"]), "p50_us": float(report["p50_latency_ms"]) * 1000}
 
 
+def redis_load(
+    program: Path, port: int, clients: int, depth: int, keys: int, seconds: float, words: Sequence[str], *, waits_for_majority: bool
+) -> Metrics:
+    command = [program, "majority" if waits_for_majority else "plain", port, clients, depth, keys, seconds, *words]
+    return dict(json.loads(run(command, timeout_s=LOAD_TIMEOUT_S)))
+
+
 def etcd_load(program: Path, operation: str, port: int, clients: int, depth: int, keys: int, seconds: float) -> Metrics:
     return dict(json.loads(run([program, operation, port, clients, depth, keys, seconds], timeout_s=LOAD_TIMEOUT_S)))
 

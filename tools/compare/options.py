@@ -11,7 +11,13 @@ from results import Rounds
 PEERS_TARGET = TARGET / "compare"
 PEERS_PACKAGE = ("--manifest-path", ROOT / "tools/compare/peers/Cargo.toml", "--target-dir", PEERS_TARGET)
 # Each program is built separately, so that none changes the features of another's dependencies.
-PEER_FEATURES = {"write-load": "", "etcd-load": "etcd", "raft-rs-server": "raft-rs", "openraft-server": "openraft"}
+PEER_FEATURES = {
+    "write-load": "",
+    "redis-load": "",
+    "etcd-load": "etcd",
+    "raft-rs-server": "raft-rs",
+    "openraft-server": "openraft",
+}
 SMOKE_SCALE = 0.02
 
 

@@ -60,6 +60,24 @@ pub fn loopback(port: &str) -> Result<SocketAddr> {
     Ok(SocketAddr::from(([127, 0, 0, 1], port.parse()?)))
 }
 
+/// Marsaglia: Xorshift RNGs, 2003.
+#[inline]
+pub fn xorshift(state: &mut u64) -> u64 {
+    *state ^= *state << 13;
+    *state ^= *state >> 7;
+    *state ^= *state << 17;
+    *state
+}
+
+/// Fills `digits` with the last decimal digits of `number`.
+#[inline]
+pub fn put_digits(mut number: u64, digits: &mut [u8]) {
+    for digit in digits.iter_mut().rev() {
+        *digit = b'0' + (number % 10) as u8;
+        number /= 10;
+    }
+}
+
 /// Reads an environment variable that is 0 or 1.
 pub fn env_flag(name: &str, default: bool) -> bool {
     env::var(name).map_or(default, |value| value == "1")

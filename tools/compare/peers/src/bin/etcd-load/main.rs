@@ -119,11 +119,7 @@ impl LoadPlan {
         if self.args.operation == Operation::Fill {
             return self.order.get(self.next.fetch_add(1, Ordering::Relaxed)).copied();
         }
-        // Marsaglia: Xorshift RNGs, 2003.
-        *rng_state ^= *rng_state << 13;
-        *rng_state ^= *rng_state >> 7;
-        *rng_state ^= *rng_state << 17;
-        (Instant::now() < self.end).then(|| *rng_state % self.args.keys)
+        (Instant::now() < self.end).then(|| raft_peers::xorshift(rng_state) % self.args.keys)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::hash::{BuildHasher, RandomState};
 
-use raft_peers::Key;
+use raft_peers::{Key, put_digits, xorshift};
 
 const KEY_DIGITS: usize = 10;
 /// A prime, so that its multiples visit all keys.
@@ -34,21 +34,11 @@ impl Workload {
     pub fn next_write(&mut self) -> (Key, &[u8]) {
         let random = xorshift(&mut self.random_state);
         let mut key = *b"bench:0000000000";
-        let mut number =
+        let number =
             if self.is_filling() { self.unfilled_keys * FILL_STRIDE } else { random >> 32 }
                 % self.keys;
         self.unfilled_keys = self.unfilled_keys.saturating_sub(1);
-        for digit in key.iter_mut().rev().take(KEY_DIGITS) {
-            *digit = b'0' + (number % 10) as u8;
-            number /= 10;
-        }
+        put_digits(number, &mut key[size_of::<Key>() - KEY_DIGITS..]);
         (key, &self.noise[random as usize % DISTINCT_VALUES..][..self.value_bytes])
     }
-}
-
-fn xorshift(state: &mut u64) -> u64 {
-    *state ^= *state << 13;
-    *state ^= *state >> 7;
-    *state ^= *state << 17;
-    *state
 }
