@@ -330,7 +330,7 @@ fn bench_verifies_acknowledged_writes_and_plots_latencies() {
     assert!(output.stdout.contains(check), "{}", output.stdout);
     let svg = std::fs::read_to_string(plot).unwrap();
     assert!(svg.starts_with("<svg ") && svg.ends_with("</svg>\n"), "{svg}");
-    assert_eq!(svg.matches("<polyline").count(), 3, "expected one curve each for all, put and get");
+    assert_eq!(svg.matches("<polyline").count(), 5, "two curves over time, and all, put and get");
 }
 
 #[test]

@@ -284,15 +284,19 @@ async function drawsACrashOfAllNodes() {
   const page = await open(await ui.link());
   await sees(page, "#nodes .leader");
   await cluster.killAll();
-  await sees(page, "#lanes .gap.unsure");
+  await sees(page, "#lanes .silent");
   cluster.startAll();
   await sees(page, "#outages li", /all nodes exited without shutting down.*Writes stopped for/);
-  await page.locator("#lanes .gap.unsure").waitFor({ state: "detached" });
+  await page.locator("#lanes .silent").waitFor({ state: "detached" });
 
   // Nobody has told this one when the nodes crashed.
   const lateUi = cluster.ui();
   const late = await open(await lateUi.link());
-  await sees(late, "#lanes .gap.unsure");
+  await eventually(async () => {
+    const counts = [page, late].map((it) => it.locator("#lanes .unsure").count());
+    const [seen, unseen] = await Promise.all(counts);
+    assert.ok(unseen > seen);
+  });
   await sees(late, "#outages li", "the start of the outage is unknown");
   lateUi.process.kill();
   await Promise.all([page.close(), late.close()]);

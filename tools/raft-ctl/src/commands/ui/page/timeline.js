@@ -149,7 +149,7 @@ function drawLanes(report, outages, { begin, end, knownUntil }) {
     since !== null && band("gap unsure", "stopped at an unknown time", since, from_ms),
     band("gap", "", from_ms, until_ms ?? end),
   ]);
-  if (knownUntil < end) gaps.push(band("gap unsure", "no node answers", knownUntil, end));
+  if (knownUntil < end) gaps.push(band("gap silent", "no node answers", knownUntil, end));
   const ticks = (width > 700 ? [0, 0.25, 0.5, 0.75, 1] : [0, 1]).map((share) => {
     const ms = begin + share * (end - begin);
     const anchor = share === 0 ? "start" : share === 1 ? "end" : "middle";
