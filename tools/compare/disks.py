@@ -9,8 +9,7 @@ from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 
-from links import call_libc
-from processes import ROOT, TARGET, TIMEOUT_S, run, wait_for
+from processes import ROOT, TARGET, TIMEOUT_S, call_libc, run, wait_for
 
 CLONE_NEWNS = 0x20000
 # The images are in memory, and deleted files keep their space.

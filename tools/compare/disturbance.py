@@ -1,11 +1,12 @@
 """Notices what competes with a measurement: the hypervisor, and the other processes of this host."""
 
-import ctypes
 import os
 import time
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
+
+from processes import call_libc
 
 # The limits are averages over a measurement. CPU time is in cores.
 MAX_STEAL = 0.1
@@ -40,8 +41,7 @@ class HostUsage:
 
 def adopt_orphans() -> None:
     """Otherwise the Lua interpreter of a killed node would pass to init, and its CPU time count as another's."""
-    if ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) != 0:
-        raise SystemExit("this process can't become a subreaper")
+    call_libc("prctl", PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 
 
 def read_other_processes(proc: Path, own_pid: int) -> dict[int, list[str]]:

@@ -1,12 +1,11 @@
 """Puts each node into a network namespace whose egress is limited. It needs root and iproute2."""
 
-import ctypes
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 
-from processes import run
+from processes import call_libc, run
 
 DEFAULT_MBIT = 100
 DEFAULT_QUEUE_MS = 50
@@ -40,11 +39,6 @@ class Links:
 def capacity_per_s(mbit: float, value_bytes: int, nodes: int) -> float:
     """The writes that a leader's link can send to all followers."""
     return mbit * 1e6 / 8 * PAYLOAD_SHARE / (value_bytes * (nodes - 1))
-
-
-def call_libc(function: str, *arguments: int) -> None:
-    if getattr(ctypes.CDLL(None, use_errno=True), function)(*arguments) != 0:
-        raise SystemExit(f"{function}: {os.strerror(ctypes.get_errno())}: namespaces need root")
 
 
 def hold_namespace(stack: ExitStack) -> int:

@@ -23,6 +23,10 @@ CLIENTS = 64
 # redis-benchmark replaces this with a number of 12 digits.
 RANDOM = "__rand_int__"
 VALUE = "v" * 256
+SET = ("SET", f"key:{RANDOM}", VALUE)
+HSET = ("HSET", "hash", f"key:{RANDOM}", VALUE)
+ZADD = ("ZADD", "set", RANDOM, f"member:{RANDOM}")
+LPUSH = ("LPUSH", "list", VALUE)
 
 ONE_CALL = "return redis.call('incr', KEYS[1])"
 # A job passes through a queue, in the 11 calls of a library like BullMQ.
@@ -142,7 +146,7 @@ SCRIPTS = {
 }
 LOADS: dict[str, CostLoad] = {
     "put": NativePut("native put, 256 bytes, 64x32", 32, 200_000, 256),
-    "set": Command("`SET`, 64x32", 32, 150_000, ("SET", f"key:{RANDOM}", VALUE)),
-    "hset": Command("`HSET`, 64x32", 32, 100_000, ("HSET", "hash", f"key:{RANDOM}", VALUE)),
+    "set": Command("`SET`, 64x32", 32, 150_000, SET),
+    "hset": Command("`HSET`, 64x32", 32, 100_000, HSET),
     **SCRIPTS,
 }

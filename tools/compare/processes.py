@@ -1,6 +1,7 @@
 """Runs commands, and reads the CPU time and memory of processes. A failure raises SystemExit with its message."""
 
 import ctypes
+import errno
 import os
 import re
 import signal
@@ -54,6 +55,12 @@ def run(command: Sequence[object], cwd: Path = ROOT, *, quiet: bool = False, tim
     if result.returncode != 0:
         raise SystemExit(f"{' '.join(words)} exited with {result.returncode}\n{result.stderr or ''}".strip())
     return result.stdout
+
+
+def call_libc(function: str, *arguments: int) -> None:
+    if getattr(ctypes.CDLL(None, use_errno=True), function)(*arguments) != 0:
+        error = ctypes.get_errno()
+        raise SystemExit(f"{function}: {os.strerror(error)}{': this needs root' if error == errno.EPERM else ''}")
 
 
 def wait_for(condition: Callable[[], T | None], subject: str, pause_s: float = 0.02) -> T:

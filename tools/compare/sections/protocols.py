@@ -4,7 +4,7 @@ import math
 from collections.abc import Iterator
 
 from clusters import EtcdCluster, RaftCluster, RedisServer
-from loads import KEYS, RANDOM, SCRIPTS, VALUE, bench_puts, etcd_load, redis_benchmark
+from loads import HSET, KEYS, LPUSH, RANDOM, SCRIPTS, SET, ZADD, bench_puts, etcd_load, redis_benchmark
 from options import Options
 from results import Metrics, Table, comparison_header, measure_rounds
 
@@ -13,14 +13,13 @@ UNPIPELINED_PUTS = 25_600
 SINGLE_CLIENT_SETS = 1000
 # etcd would take too long to write all `KEYS` before each round.
 READ_KEYS = 5000
-SET = ("SET", f"key:{RANDOM}", VALUE)
 COMMANDS = [
     (SET, 307_200),
     (("GET", f"key:{RANDOM}"), 307_200),
-    (("HSET", "hash", f"key:{RANDOM}", VALUE), 102_400),
+    (HSET, 102_400),
     (("INCR", f"counter:{RANDOM}"), 102_400),
-    (("ZADD", "set", RANDOM, f"member:{RANDOM}"), 51_200),
-    (("LPUSH", "list", VALUE), 51_200),
+    (ZADD, 51_200),
+    (LPUSH, 51_200),
 ]
 
 # The systems of each table, and the metric of each row.

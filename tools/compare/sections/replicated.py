@@ -5,7 +5,7 @@ from functools import partial
 
 from clusters import NODES, RaftCluster, ValkeyCluster
 from disks import emulated_disks
-from loads import CLIENTS, KEYS, RANDOM, SCRIPTS, VALUE, redis_load
+from loads import CLIENTS, HSET, KEYS, LPUSH, SCRIPTS, SET, ZADD, redis_load
 from options import Options
 from results import Metrics, Table, comparison_header, measure_rounds
 
@@ -17,10 +17,10 @@ VALKEY = "Valkey"
 
 # For each load, what returns its command, given the server's port.
 COMMANDS: dict[str, Callable[[int], tuple[str, ...]]] = {
-    "`SET`": lambda _: ("SET", f"key:{RANDOM}", VALUE),
-    "`HSET`": lambda _: ("HSET", "hash", f"key:{RANDOM}", VALUE),
-    "`ZADD`": lambda _: ("ZADD", "set", RANDOM, f"member:{RANDOM}"),
-    "`LPUSH`": lambda _: ("LPUSH", "list", VALUE),
+    "`SET`": lambda _: SET,
+    "`HSET`": lambda _: HSET,
+    "`ZADD`": lambda _: ZADD,
+    "`LPUSH`": lambda _: LPUSH,
     "Script with one call": SCRIPTS["script"].prepare,
     "Job script with 11 calls": SCRIPTS["job"].prepare,
 }
