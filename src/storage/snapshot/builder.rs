@@ -192,8 +192,8 @@ impl<D: Disk> SnapshotBuilder<D> {
         Ok(())
     }
 
-    /// Writes the buffer from `start` on to the device. From the page cache, it would get there in one long burst,
-    /// which the log would have to wait for. The verification must read from the device, too.
+    /// Writes the buffer from `start` on to the device. From the page cache, it would get there in
+    /// one long burst, which the log would have to wait for.
     fn flush(&mut self, shared: &SharedStorage<D>, start: usize) -> Result<(), StorageError> {
         let bytes = (self.buffer.len() - start) as u64;
         if bytes == 0 {

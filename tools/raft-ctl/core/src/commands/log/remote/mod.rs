@@ -258,9 +258,11 @@ impl RemoteLog {
 
     /// The offsets that the node knows, if none can be missing between them and entry `first`.
     fn applied_offsets(&mut self, first: Index) -> ClockOffsets {
-        let offsets = self.node.clock_offsets();
         // The status is older than the offsets. The reader itself sees those from `first` on.
-        if self.status.applied < first.previous() { ClockOffsets::default() } else { offsets }
+        if self.status.applied < first.previous() {
+            return ClockOffsets::default();
+        }
+        self.node.clock_offsets()
     }
 
     fn visit_entries<E>(
