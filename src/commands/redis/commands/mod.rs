@@ -41,6 +41,7 @@ pub use self::field_change::FieldChange;
 pub(super) use self::hashed_names::field_to_name;
 pub use self::hyperloglog::hyperloglog_registers;
 pub(super) use self::sorted_sets::scored_members;
+pub use self::streams::consumer_group;
 pub(super) use self::streams::{stream_elements, stream_entries, stream_length};
 use super::table::CommandSpec;
 

@@ -19,7 +19,7 @@ use crate::redis::commands::arguments::{
 };
 use crate::redis::error::{CommandError, Result};
 use crate::redis::keyspace::Keyspace;
-use crate::redis::{ArgError, Args, Reply, WaitCondition};
+use crate::redis::{ArgError, Args, Database, Reply, WaitCondition};
 
 const XREAD: &str = "xread";
 const XREADGROUP: &str = "xreadgroup";
@@ -138,6 +138,14 @@ impl<'a> XreadRequest<'a> {
             Reply::NullArray,
         )
     }
+}
+
+/// The group of `command`, if that is a valid `XREADGROUP`.
+pub fn consumer_group(command: &[Bytes]) -> Option<Bytes> {
+    let (name, args) = command.split_first()?;
+    let args = name.eq_ignore_ascii_case(XREADGROUP.as_bytes()).then_some(args)?;
+    let request = XreadRequest::parse(&mut Args::new(args, Database::default()), XREADGROUP, 0);
+    Some(request.ok()?.group?.group)
 }
 
 fn read_block_timeout(args: &mut Args<'_>, now_ms: i64) -> Result<u64> {

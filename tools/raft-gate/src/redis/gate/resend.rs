@@ -172,6 +172,10 @@ impl Gate {
                 (command, ClientState::Throttled { commands, .. }) => commands.push(command),
                 (command, state) if client.output.len() >= max_output_bytes => {
                     *state = ClientState::Throttled { kind, commands: vec![command] };
+                    // Other blocked clients must not wait for this one.
+                    if let Some(waiter) = client.waiter() {
+                        self.registries[user].remove_waiter(waiter.ticket);
+                    }
                 }
                 (command, state) => {
                     *state = ClientState::Suspended;

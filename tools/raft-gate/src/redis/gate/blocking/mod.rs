@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_commands::redis::link::{MAX_UPDATE_WEIGHT, WaitTicket, Waiter, WakeCondition};
-use raft_commands::redis::{ErrorCode, Reply, WaitCondition};
+use raft_commands::redis::{ErrorCode, Reply, WaitCondition, consumer_group};
 use raft_model::{Index, Time};
 
 use super::clients::{Client, ClientState, Clients, ReplyMode};
@@ -118,6 +118,7 @@ impl BlockingContext<'_> {
         // The leader may have rewritten the command for the next attempt, as for the `$` of `XREAD`.
         *args = copy_args(if wait.retry_command.is_empty() { args } else { &wait.retry_command });
         let condition = WakeCondition::for_command(wait.kind, &args[0]);
+        let group = consumer_group(args);
         let ticket = match (client.waiter(), position) {
             (Some(waiter), _) => waiter.ticket,
             (None, AttemptPosition::Logged(index, call)) => WaitTicket(index, call),
@@ -141,7 +142,7 @@ impl BlockingContext<'_> {
         let retry_at = None;
         let is_parked = self.park(id, job, wait.timeout, retry_at);
         if is_parked {
-            self.registries[user].add_waiter(id, waiter);
+            self.registries[user].add_waiter(id, waiter, group);
         }
     }
 

@@ -12,6 +12,7 @@
 //! *confirmation* sequence number, which is queued after its topics. The response to the update
 //! that covers this number confirms the command.
 
+mod consumers;
 mod pubsub;
 mod tickets;
 
@@ -25,6 +26,7 @@ use raft_commands::redis::link::{
 use raft_model::Index;
 use raft_wire::Consistency;
 
+use self::consumers::{Activation, ConsumerQueues};
 use self::tickets::ProbeTickets;
 use super::types::ClientId;
 use super::users::{PerUser, UserId};
@@ -47,8 +49,9 @@ pub(crate) struct Registries {
 pub(crate) struct LinkRegistry {
     /// For each kind of topic, the subscribers by the topic's name.
     topics: [BTreeMap<Bytes, TopicSubscribers>; TopicKind::ALL.len()],
-    /// The blocked clients that the leader is to wake.
+    /// The blocked clients that wait to be woken. The leader knows all but the consumers on standby.
     waiters: BTreeMap<WaitTicket, (ClientId, Waiter)>,
+    consumers: ConsumerQueues,
     /// The clients that wait for the leader to confirm a subscription change, by sequence number.
     unconfirmed: BTreeMap<u64, ClientId>,
     /// The sequence number of the latest subscription change. Numbering starts at 1.
@@ -262,10 +265,24 @@ impl LinkRegistry {
         if *oldest.key() <= sent_seq { Some(oldest.remove()) } else { None }
     }
 
-    /// Asks the leader to wake this client when one of its keys is ready.
-    pub(crate) fn add_waiter(&mut self, client: ClientId, waiter: Waiter) {
-        self.enqueue(UpdateItem::Waiter(waiter.ticket));
+    /// Asks the leader to wake this client when one of its keys is ready. `group` is that of an
+    /// `XREADGROUP`.
+    pub(crate) fn add_waiter(&mut self, client: ClientId, waiter: Waiter, group: Option<Bytes>) {
+        let activation = match group {
+            Some(group) => self.consumers.park(&waiter, group),
+            None => Some((waiter.ticket, waiter.attempt_index)),
+        };
         self.waiters.insert(waiter.ticket, (client, waiter));
+        self.register(activation);
+    }
+
+    fn register(&mut self, activations: impl IntoIterator<Item = Activation>) {
+        for (ticket, attempt_index) in activations {
+            if let Some((_, waiter)) = self.waiters.get_mut(&ticket) {
+                waiter.attempt_index = attempt_index;
+                self.enqueue(UpdateItem::Waiter(ticket));
+            }
+        }
     }
 
     /// Removes a waiter that the leader has woken or rejected, without notifying the leader. The
@@ -275,10 +292,14 @@ impl LinkRegistry {
         self.waiters.remove(&ticket).map(|(client, _)| client)
     }
 
-    /// Removes a waiter whose command has finished, and notifies the leader.
+    /// Removes a waiter whose command has finished or is held back, and notifies the leader.
     pub(crate) fn remove_waiter(&mut self, ticket: WaitTicket) {
-        self.waiters.remove(&ticket);
-        self.enqueue(UpdateItem::Waiter(ticket));
+        let was_woken = self.waiters.remove(&ticket).is_none();
+        if !self.consumers.is_on_standby(ticket) {
+            self.enqueue(UpdateItem::Waiter(ticket));
+        }
+        let successors = self.consumers.remove(ticket, was_woken);
+        self.register(successors);
     }
 
     pub(crate) fn blocked_clients(&self) -> impl Iterator<Item = ClientId> {
@@ -295,7 +316,8 @@ impl LinkRegistry {
     /// A leader has accepted the link. Queues all waiters and topics, since it knows none of them.
     pub(crate) fn on_link_opened(&mut self) {
         let topics = self.all_topics().map(UpdateItem::Topic);
-        let items = self.waiters.keys().copied().map(UpdateItem::Waiter).chain(topics);
+        let tickets = self.waiters.keys().filter(|ticket| !self.consumers.is_on_standby(**ticket));
+        let items = tickets.copied().map(UpdateItem::Waiter).chain(topics);
         let unsent =
             items.chain([UpdateItem::EndOfRestore, UpdateItem::Confirm(self.last_seq)]).collect();
         self.progress = Some(SyncProgress { unsent, is_restoring: true, sent_seq: 0 });

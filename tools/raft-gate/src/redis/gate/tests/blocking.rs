@@ -14,7 +14,7 @@ const USER: UserId = UserId::GATE;
 
 impl Harness {
     /// Acknowledges the gate's link updates, and returns the changes in them.
-    fn ack_updates(&mut self) -> Vec<InterestChange> {
+    pub(super) fn ack_updates(&mut self) -> Vec<InterestChange> {
         let mut all_changes = Vec::new();
         while let Some((LinkUpdate::Restore(changes) | LinkUpdate::Change(changes), _)) =
             self.gate.poll_link_update(USER)

@@ -4,6 +4,7 @@
 mod admin;
 mod blocking;
 mod commands;
+mod consumers;
 mod differential;
 mod limits;
 mod order;
