@@ -6,7 +6,8 @@
 //!   current one.
 //! - The polls that feed watches need the changes since a revision: [`Store::changes_in_ranges`].
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
 use std::ops::Bound;
 
 use raft_model::Index;
@@ -20,9 +21,9 @@ use crate::kv::changes::{Change, ChangeId, KeyVersion};
 pub struct RevisionView<'a> {
     store: &'a Store,
     range: &'a KeyRange,
-    /// For each key modified since the revision, the undo record of its first change, which holds
-    /// the key's value at the revision.
-    undo_by_key: BTreeMap<&'a [u8], &'a UndoRecord>,
+    /// Changes since the revision, oldest first. They include the first one of each modified key,
+    /// which holds the key's value at the revision.
+    changes: Vec<&'a UndoRecord>,
     /// How many keys the range had at the revision.
     pub key_count: usize,
 }
@@ -42,7 +43,7 @@ impl Store {
     pub fn current_range<'a>(&'a self, range: &'a KeyRange) -> RevisionView<'a> {
         let end_rank = range.end().map_or(self.records.len(), |to| self.rank(to));
         let key_count = end_rank.saturating_sub(self.rank(range.start()));
-        RevisionView { store: self, range, undo_by_key: BTreeMap::new(), key_count }
+        RevisionView { store: self, range, changes: Vec::new(), key_count }
     }
 
     /// Returns a view of `range` as of the entry at `index`, or `None` if that revision is
@@ -60,7 +61,9 @@ impl Store {
             if !range.contains(undo.key()) {
                 continue;
             }
-            view.undo_by_key.entry(undo.key()).or_insert(undo);
+            if undo.previous().is_none_or(|old| old.mod_index <= index) {
+                view.changes.push(undo);
+            }
             if single_key.is_some() {
                 // The key's first change has its old value, so the later ones don't matter.
                 view.key_count = usize::from(undo.previous().is_some());
@@ -109,6 +112,17 @@ fn as_single_key(range: &KeyRange) -> Option<&[u8]> {
     range.end()?.strip_suffix(b"\0").filter(|key| *key == range.start())
 }
 
+/// Yields the first change of each key, in the order of the keys. It sorts lazily, because a page
+/// needs only a few of them.
+fn first_changes_by_key(changes: Vec<&UndoRecord>) -> impl Iterator<Item = &UndoRecord> {
+    let positions = changes.iter().enumerate();
+    let mut heap = BinaryHeap::from_iter(positions.map(|(at, undo)| Reverse((undo.key(), at))));
+    let mut previous_key = None;
+    std::iter::from_fn(move || heap.pop())
+        .filter(move |Reverse((key, _))| previous_key.replace(*key) != Some(*key))
+        .map(move |Reverse((_, at))| changes[at])
+}
+
 impl UndoRecord {
     /// The change's effect on the key count: 1, 0 or -1.
     fn key_count_delta(&self) -> isize {
@@ -147,10 +161,10 @@ impl<'a> JournaledChange<'a> {
 impl<'a> RevisionView<'a> {
     /// The keys, in order.
     pub fn keys(self) -> impl Iterator<Item = KeyVersion<'a>> {
-        let RevisionView { store, range, undo_by_key, .. } = self;
+        let RevisionView { store, range, changes, .. } = self;
         let records = store.records.iter_from(Bound::Included(range.start()));
         let mut current_records = records.take_while(|(key, _)| range.contains(key)).peekable();
-        let mut undo_records = undo_by_key.into_values().peekable();
+        let mut undo_records = first_changes_by_key(changes).peekable();
         // Merge two sorted sequences: the current keys, and the keys modified since the revision.
         std::iter::from_fn(move || {
             loop {
