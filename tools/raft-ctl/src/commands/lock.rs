@@ -291,6 +291,7 @@ impl HeldLock {
     fn poll_until<T>(&mut self, mut poll_exit: impl FnMut(bool) -> Option<T>) -> Option<T> {
         // Set once the lock is lost.
         let mut exit_deadline: Option<Instant> = None;
+        let start = Instant::now();
         loop {
             let deadline = exit_deadline.unwrap_or(self.lock.alive_until());
             let remaining = deadline.saturating_duration_since(Instant::now());
@@ -303,7 +304,8 @@ impl HeldLock {
             if exit_deadline.is_none() && self.check_lost() {
                 exit_deadline = Some(deadline.min(Instant::now() + GRACE_PERIOD));
             }
-            thread::sleep(POLL_INTERVAL);
+            // After a short command, the next holder shouldn't wait for a whole interval.
+            thread::sleep((start.elapsed() / 8).clamp(POLL_INTERVAL / 100, POLL_INTERVAL));
         }
     }
 
