@@ -283,6 +283,11 @@ impl Driver {
         self.members.record_packet_loss(percentages);
     }
 
+    /// Records whether the sockets of all peers are full.
+    pub(crate) const fn record_full_links(&mut self, are_full: bool) {
+        self.consensus.record_full_links(are_full);
+    }
+
     pub(crate) fn probe_links(&mut self) {
         self.members.probe_links(&mut self.consensus);
     }

@@ -1,4 +1,5 @@
-//! Measures the packet loss to each peer, and passes it on to the log and to the node's status.
+//! Measures the packet loss to each peer and whether the links are full, for the log and the node's
+//! status.
 //!
 //! Only the real event loop calls this, since a simulated connection has no packets.
 
@@ -19,6 +20,9 @@ impl<I: Io> Server<I> {
         self.loss_detector.on_probe(self.now);
         let NodePhase::Serving(serving) = &mut self.phase else { return };
         serving.driver.probe_links();
+        let peers = self.links.connections().filter_map(|(_, id)| self.connections.get(id));
+        let are_full = peers.map(|peer| !peer.is_writable).reduce(|all, is_full| all && is_full);
+        serving.driver.record_full_links(are_full == Some(true));
         if !self.loss_detector.is_sample_due(self.now) {
             return;
         }

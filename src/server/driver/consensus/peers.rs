@@ -19,6 +19,8 @@ pub(crate) struct Peers {
     /// The last heartbeat round whose match indexes were passed on to the shell.
     last_reported_round: Option<(Term, Round)>,
     metrics: BTreeMap<NodeId, PeerMetrics>,
+    /// Whether the sockets of all peers were full when the shell last looked.
+    are_links_full: bool,
 }
 
 #[derive(Debug)]
@@ -61,6 +63,10 @@ impl Peers {
         self.connected.iter().map(|(member, peer)| (*member, peer.address.as_str()))
     }
 
+    pub(crate) const fn are_links_full(&self) -> bool {
+        self.are_links_full
+    }
+
     pub(crate) const fn metrics(&self) -> &BTreeMap<NodeId, PeerMetrics> {
         &self.metrics
     }
@@ -69,6 +75,10 @@ impl Peers {
 impl RaftHandle {
     pub(crate) const fn peers(&self) -> &Peers {
         &self.peers
+    }
+
+    pub(crate) const fn record_full_links(&mut self, are_full: bool) {
+        self.peers.are_links_full = are_full;
     }
 
     /// Whether this node and its connected peers are a quorum.

@@ -147,6 +147,10 @@ fn slowest_resource(consensus: &RaftHandle, sample: &LatencySample) -> Overloade
     if until(committed_at) < in_log / 2 {
         return OverloadedResource::StateMachine;
     }
+    // Followers keep reading while their disks are behind.
+    if consensus.peers().are_links_full() {
+        return OverloadedResource::Network;
+    }
     // Followers acknowledge only what they have synced. But heartbeats don't wait for their disks,
     // whereas they do queue behind entries on a full link. That shows nothing for a large entry: it
     // commits together with the response to the latest heartbeat, which has hardly waited.

@@ -345,6 +345,15 @@ def saturated_links() -> None:
     assert "leader_ready" in events and "packet_loss" not in events, events
 
 
+def full_link_with_short_queue() -> None:
+    start_with_leader_1()
+    sh("ip netns exec host1 tc qdisc add dev eth0 root tbf rate 200mbit burst 4k latency 2ms")
+    bench = ctl("bench put --keys 20 --value-size 16KiB --clients 64 --depth 32 --seconds 6 --no-limits")
+    assert bench.returncode == 0, bench.stderr
+    log = Path("node1.log").read_text()
+    assert "resource=network" in log and "resource=disk" not in log
+
+
 def wait_for_log(node: int, text: str, count: int = 1) -> None:
     log = Path(f"node{node}.log")
     wait_until(f"{text!r} in {log}", lambda: log.read_text().count(text) >= count)
@@ -557,7 +566,7 @@ SCENARIOS = {
     scenario.__name__: scenario
     for scenario in (
         *(slow_dns, dns_down, two_addresses, nat),
-        *(lossy_host, five_nodes, cut_link, saturated_links),
+        *(lossy_host, five_nodes, cut_link, saturated_links, full_link_with_short_queue),
         *(strangers, repair_from_elsewhere, own_hosts, switch_to_tls, upgrade),
     )
 }
