@@ -129,6 +129,13 @@ impl Raft {
         matches!(&self.role, Role::Leader(leader_state) if leader_state.transfer.is_some())
     }
 
+    /// Whether this leader's transfer is in its handover phase, in which it rejects proposals.
+    #[inline]
+    #[must_use]
+    pub fn is_handing_over(&self) -> bool {
+        matches!(&self.role, Role::Leader(leader_state) if leader_state.is_handing_over())
+    }
+
     /// Handles a request to transfer leadership to the node `to`, or to the best peer if that is
     /// `None`.
     pub(super) fn transfer_leadership(

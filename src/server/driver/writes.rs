@@ -227,6 +227,10 @@ impl Driver {
         if execution.blocks_proposals() || (lane == Lane::Executor && is_job_full()) {
             return Room::default();
         }
+        // Rejected clients would retry at once, and could fill the link that the target needs.
+        if consensus.raft().is_handing_over() && !consensus.is_stopping() {
+            return Room::default();
+        }
         let will_reject = consensus.is_stopping()
             || consensus.raft().proposal_error(0).is_some_and(|error| error != RaftError::Busy);
         // A write that will be rejected needs no room in the log, but may wait for the executor.

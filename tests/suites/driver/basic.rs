@@ -442,6 +442,18 @@ fn leadership_goes_to_the_requested_node() {
 }
 
 #[test]
+fn write_waits_for_the_end_of_a_handover() {
+    for is_target_stalled in [false, true] {
+        let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
+        let target = leader % 3 + 1;
+        cluster.stalled_log_threads.extend(is_target_stalled.then_some(target));
+        cluster.send(leader, 0, RequestBody::Transfer(Some(id(target))));
+        let expected = if is_target_stalled { "done" } else { "not_leader" };
+        assert_eq!(cluster.write(leader, "key", "value"), expected);
+    }
+}
+
+#[test]
 fn leader_outputs_match_indexes_of_all_members() {
     let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::default());
     cluster.run_ms(50);
