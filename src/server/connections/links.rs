@@ -81,6 +81,10 @@ impl PeerLinks {
         self.by_member.get(&member).into_iter().flatten().map(|link| link.connection)
     }
 
+    pub(crate) fn send_connections(&self) -> impl Iterator<Item = ConnectionId> {
+        self.by_member.keys().filter_map(|member| self.send_connection(*member))
+    }
+
     /// The connection on which this node sends to a member.
     pub(crate) fn send_connection(&self, member: Member) -> Option<ConnectionId> {
         self.by_member.get(&member)?.last().map(|link| link.connection)

@@ -20,9 +20,9 @@ impl<I: Io> Server<I> {
         self.loss_detector.on_probe(self.now);
         let NodePhase::Serving(serving) = &mut self.phase else { return };
         serving.driver.probe_links();
-        let peers = self.links.connections().filter_map(|(_, id)| self.connections.get(id));
-        let are_full = peers.map(|peer| !peer.is_writable).reduce(|all, is_full| all && is_full);
-        serving.driver.record_full_links(are_full == Some(true));
+        let sockets = self.links.send_connections().filter_map(|id| self.connections.get(id));
+        let is_any_free = sockets.map(|socket| socket.is_writable).max();
+        serving.driver.record_full_links(is_any_free == Some(false));
         if !self.loss_detector.is_sample_due(self.now) {
             return;
         }

@@ -1,12 +1,11 @@
 //! Decides which of the clients that are blocked in `XREADGROUP` the leader should wake.
 //!
 //! The leader wakes all waiters of a stream when it changes, but an entry goes to only one consumer
-//! of a group. If one consumer finds nothing, so would the others. So only the oldest is *active*:
-//! registered with the leader, or making an attempt. The others are on *standby*.
+//! of a group. If one consumer finds nothing, so would the others. So normally only the oldest is
+//! *active*: registered with the leader, or making an attempt. The others are on *standby*.
 //!
 //! A consumer that was woken and is done activates two more, since there may be further entries.
-//! A burst thus reaches n consumers in log n rounds, and each delivery costs at most two attempts
-//! that find nothing.
+//! A burst thus reaches n consumers in log n rounds.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +31,7 @@ pub(super) struct ConsumerQueues {
 struct ConsumerQueue {
     active: BTreeSet<WaitTicket>,
     standby: BTreeSet<WaitTicket>,
-    /// The latest [`Waiter::attempt_index`] of any consumer.
+    /// The [`Waiter::attempt_index`] of the consumer that was parked last.
     attempt_index: Index,
 }
 
@@ -50,7 +49,7 @@ impl ConsumerQueues {
         let new_group = || GroupId { name, keys: waiter.keys.iter().cloned().collect() };
         let group = self.group_by_ticket.entry(waiter.ticket).or_insert_with(new_group);
         let queue = self.queues.entry(group.clone()).or_default();
-        queue.attempt_index = queue.attempt_index.max(waiter.attempt_index);
+        queue.attempt_index = waiter.attempt_index;
         queue.active.remove(&waiter.ticket);
         queue.standby.insert(waiter.ticket);
         if queue.active.is_empty() { queue.activate_oldest() } else { None }
