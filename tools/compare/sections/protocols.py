@@ -4,7 +4,18 @@ import math
 from collections.abc import Iterator
 
 from clusters import EtcdCluster, RaftCluster, RedisServer
-from loads import HSET, KEYS, LPUSH, RANDOM, SCRIPTS, SET, ZADD, bench_puts, etcd_load, redis_benchmark
+from loads import (
+    HSET,
+    KEYS,
+    LPUSH,
+    RANDOM,
+    SCRIPTS,
+    SET,
+    ZADD,
+    bench_puts,
+    etcd_load,
+    redis_benchmark,
+)
 from options import Options
 from results import Metrics, Table, comparison_header, measure_rounds
 
