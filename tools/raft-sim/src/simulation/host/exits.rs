@@ -101,9 +101,10 @@ impl Simulation {
                     || may_be_damaged
             }
             ExitReason::DiskStalled(_) => self.scenario.has_fault(Fault::SlowDisks),
-            ExitReason::ShutdownTimedOut => {
-                self.scenario.has_fault(Fault::SlowDisks) || self.scenario.has_fault(Fault::Pauses)
-            }
+            // An interruption stalls the leader's disk too.
+            ExitReason::ShutdownTimedOut => [Fault::SlowDisks, Fault::Interruptions, Fault::Pauses]
+                .into_iter()
+                .any(|fault| self.scenario.has_fault(fault)),
             _ => false,
         }
     }

@@ -70,7 +70,8 @@ impl Simulation {
         check_limit("bytes of entries held", pending.entry_bytes as u64, max_held)?;
         check_limit("queries", pending.read_count as u64, MAX_QUERIES as u64)?;
         check_limit("bytes of queries", pending.query_bytes as u64, MAX_QUERY_BYTES as u64)?;
-        let max_proposals = MAX_PENDING_REQUESTS * (connection_count + self.clients.len());
+        // A proposal outlives its connection, and the programs of `guards` aren't among the clients.
+        let max_proposals = MAX_PENDING_REQUESTS * (connection_count + self.clients.len()).max(1);
         check_limit("proposals", pending.proposal_count as u64, max_proposals as u64)
     }
 }
