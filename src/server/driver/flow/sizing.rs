@@ -22,8 +22,14 @@ const PAUSES_PER_TARGET: u32 = 2;
 const MAX_TARGET_FOR_BASE: Duration = Duration::from_millis(650);
 const MAX_TARGET_FOR_PAUSES: Duration = Duration::from_millis(500);
 
+/// A disk may take the whole window into one sync. A small write that just misses it waits for two.
+const MAX_PAUSE: Duration = Duration::from_millis(440);
+
 const INITIAL_BYTES: u64 = 64 << 10;
 const MIN_BYTES: u64 = 16 << 10;
+
+/// The smallest window and its headroom hold less, so they always yield a base latency.
+const MAX_BASE_GROUP_BYTES: u64 = MIN_BYTES * 3 / 2;
 
 /// The store applies this many entries within a millisecond or so. The cost of a custom state
 /// machine's entries is unknown, but one should be replicated while another is applied.
@@ -101,23 +107,31 @@ impl Sizer {
         self.target() * 3 / 2
     }
 
-    pub(super) fn on_delivery(&mut self, delivery: Delivery) {
+    /// `group_bytes` is the size of all writes that are applied together with these.
+    pub(super) fn on_delivery(&mut self, delivery: Delivery, group_bytes: u64) {
         self.round = self.round.max(delivery);
         self.periods[0] = self.periods[0].max(delivery);
         let Delivery { latency, backlog, pause } = delivery;
         // If the base latency rises far under load, the window shrinks until this measures it again.
         let is_nearly_empty = backlog.min(self.min_limit()) == backlog || backlog.entries == 1;
+        // The first write of a large group has waited for the others. As the base, its latency would
+        // widen the window, and so itself. But any first sample is better than none.
+        let is_usable = group_bytes <= backlog.bytes + MAX_BASE_GROUP_BYTES
+            || self.latest_base_sample == Duration::MAX;
         // Writes that are applied together have met the same sync, and count as one sample.
-        if is_nearly_empty && !pause.is_zero() {
+        if is_nearly_empty && is_usable && !pause.is_zero() {
             self.base_latency = std::mem::replace(&mut self.latest_base_sample, latency);
         }
         self.base_latency = self.base_latency.min(latency);
     }
 
     pub(super) fn end_round(&mut self) {
-        let Delivery { latency, backlog, .. } = std::mem::take(&mut self.round);
-        let previous = std::mem::replace(&mut self.previous_round_latency, latency);
+        let Delivery { latency, backlog, pause } = std::mem::take(&mut self.round);
         let target = self.target();
+        // The longest acceptable pause counts like the target.
+        let max_pause = MAX_PAUSE.max(QUEUEING_DELAY + 2 * self.base_latency);
+        let latency = latency.max(target.mul_f64(pause.div_duration_f64(max_pause)));
+        let previous = std::mem::replace(&mut self.previous_round_latency, latency);
         if latency <= target {
             // It at most doubles, because a short burst may pass a link faster than a long one.
             self.limit = self.limit.max(backlog.scale(latency.max(target / 2), target));
@@ -125,7 +139,8 @@ impl Sizer {
             let smaller = backlog.scale(latency.min(previous), target);
             self.limit = self.limit.min(smaller).max(self.min_limit());
         }
-        if latency < target * 9 / 10 {
+        let pause_per_write = pause.div_f64(backlog.entries.max(1) as f64);
+        if latency < target * 9 / 10 && pause + pause_per_write <= max_pause {
             // A window of a few large writes would never gain a whole one.
             self.limit = self.limit.max(backlog.saturating_add(backlog.part(backlog.entries)));
         }

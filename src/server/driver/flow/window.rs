@@ -252,6 +252,8 @@ impl Window {
     fn take_applied_portions(&mut self, now: Time) -> Option<LatencySample> {
         let (final_backlog, applied) = (self.in_flight, self.progress.applied);
         let (mut newest, mut largest, mut received_at) = (None, Load::default(), now);
+        let group = self.portions.iter().take_while(|portion| portion.last_index <= applied);
+        let group_bytes = group.map(|portion| portion.size.bytes).sum();
         while let Some(&portion) =
             self.portions.front().filter(|portion| portion.last_index <= applied)
         {
@@ -260,7 +262,8 @@ impl Window {
             self.in_headroom = self.in_headroom.saturating_sub(portion.size_in_headroom);
             let latency = now.since(portion.stages.appended_at);
             let pause = now.since(self.last_applied_at).min(latency);
-            self.sizer.on_delivery(Delivery { latency, backlog: portion.backlog, pause });
+            let delivery = Delivery { latency, backlog: portion.backlog, pause };
+            self.sizer.on_delivery(delivery, group_bytes);
             if self.is_transferring {
                 self.extend_rest(now, &portion);
             }
@@ -373,6 +376,27 @@ mod tests {
         for _ in 0..1000 {
             link.run_ms(1);
             assert!(link.window.limit().bytes >= before * 9 / 10, "{:?}", link.window.limit());
+        }
+    }
+
+    #[test]
+    fn two_syncs_of_a_whole_window_take_under_a_second() {
+        for write_ms in 40..200 {
+            let (mut window, size) = (Window::new(false), Load { bytes: 30_000, entries: 1 });
+            let (mut now, mut last) = (Time::ZERO, Index::ZERO);
+            for round in 0..40 {
+                let mut count = 0;
+                // The first write is alone, and shows the base latency.
+                while count == 0 || (round > 0 && size.is_below(window.room(Quota::Window))) {
+                    (last, count) = (last.next(), count + 1);
+                    window.on_appended(now, last, size, Load::default(), now);
+                }
+                let sync_time = Duration::from_millis(count * write_ms);
+                assert!(2 * sync_time < Duration::from_secs(1), "{count} x {write_ms} ms");
+                now = now + sync_time;
+                let progress = LogProgress { durable: last, committed: last, applied: last };
+                window.on_progress(now, progress);
+            }
         }
     }
 
