@@ -448,7 +448,8 @@ fn write_waits_for_the_end_of_a_handover() {
         let target = leader % 3 + 1;
         cluster.stalled_log_threads.extend(is_target_stalled.then_some(target));
         cluster.send(leader, 0, RequestBody::Transfer(Some(id(target))));
-        let expected = if is_target_stalled { "done" } else { "not_leader" };
+        // The leader steps down when the target asks for its vote.
+        let expected = if is_target_stalled { "done" } else { "no_leader" };
         assert_eq!(cluster.write(leader, "key", "value"), expected);
     }
 }
