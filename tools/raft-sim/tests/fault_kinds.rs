@@ -262,7 +262,7 @@ fn write_window_keeps_up_with_fixed_ones() {
     // transfer, and slow syncs of which the first window holds one write. Then a small write that
     // waits behind larger ones, and one at a gate whose bulk writes need ever more sessions. Then a
     // flood, and large writes beside a crowd.
-    let seeds = [97, 28, 147, 247, 20, 9036, 40002, 40216, 173, 190];
+    let seeds = [97, 28, 147, 247, 20, 9036, 40002, 40216, 209, 190];
     assert_seeds_reach(Fault::Flows, &seeds, "keeps up with the best fixed window");
 }
 
