@@ -282,12 +282,12 @@ impl WakeCondition {
         WakeCondition::Group,
     ];
 
-    /// Returns the wake condition of a `command` that blocks on a key of the given kind.
-    pub fn for_command(kind: MapKind, command: &[u8]) -> WakeCondition {
+    /// Returns the wake condition of a command that blocks on a key of the given kind.
+    pub const fn for_command(kind: MapKind, has_consumer_group: bool) -> WakeCondition {
         match kind {
             MapKind::List => WakeCondition::List,
             MapKind::SortedSet => WakeCondition::SortedSet,
-            _ if command.eq_ignore_ascii_case(b"xreadgroup") => WakeCondition::Group,
+            _ if has_consumer_group => WakeCondition::Group,
             _ => WakeCondition::Stream,
         }
     }

@@ -48,7 +48,7 @@ pub use chunked::{BatchReadResponse, ChunkedReply};
 pub use client_counts::ClientCounts;
 pub use commands::pubsub::Subscriptions;
 pub use commands::scripting::{ScriptEngine, ScriptInvocation};
-pub use commands::{FieldChange, consumer_group, hyperloglog_registers};
+pub use commands::{BlockingOptions, FieldChange, hyperloglog_registers};
 pub use cursors::CursorCache;
 pub use encoded_reply::EncodedReply;
 pub use error::{

@@ -12,6 +12,7 @@
 mod arguments;
 mod bitfield;
 mod bitmaps;
+mod blocking;
 mod collection_scan;
 mod databases;
 mod decimal;
@@ -37,11 +38,11 @@ mod streams;
 mod strings;
 
 pub(super) use self::arguments::parse_double;
+pub use self::blocking::BlockingOptions;
 pub use self::field_change::FieldChange;
 pub(super) use self::hashed_names::field_to_name;
 pub use self::hyperloglog::hyperloglog_registers;
 pub(super) use self::sorted_sets::scored_members;
-pub use self::streams::consumer_group;
 pub(super) use self::streams::{stream_elements, stream_entries, stream_length};
 use super::table::CommandSpec;
 

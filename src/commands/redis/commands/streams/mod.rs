@@ -23,7 +23,7 @@ mod xread;
 
 pub(in crate::redis) use self::export::{stream_elements, stream_entries};
 pub(in crate::redis) use self::layout::stream_length;
-pub use self::xread::consumer_group;
+pub(super) use self::xread::{XREAD, XREADGROUP, xread_blocking_options};
 use crate::redis::table::{CommandSpec, KeySpec, ONE_KEY, blocking, read, write};
 
 /// The key of `XGROUP` and `XINFO` follows the subcommand.

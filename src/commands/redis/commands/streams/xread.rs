@@ -19,10 +19,10 @@ use crate::redis::commands::arguments::{
 };
 use crate::redis::error::{CommandError, Result};
 use crate::redis::keyspace::Keyspace;
-use crate::redis::{ArgError, Args, Database, Reply, WaitCondition};
+use crate::redis::{ArgError, Args, BlockingOptions, Database, Reply, WaitCondition};
 
-const XREAD: &str = "xread";
-const XREADGROUP: &str = "xreadgroup";
+pub(in crate::redis::commands) const XREAD: &str = "xread";
+pub(in crate::redis::commands) const XREADGROUP: &str = "xreadgroup";
 
 /// An internal option that appears only in [`WaitCondition::retry_command`]. Every write to a key
 /// wakes the clients that are blocked on it, so a retry that finds nothing must block again without
@@ -130,7 +130,7 @@ impl<'a> XreadRequest<'a> {
             retry_command.extend_from_slice(self.args_before_ids);
             retry_command.extend(retry_ids);
         }
-        let timeout = (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms));
+        let timeout = block_timeout(timeout_ms);
         let keys =
             Args::with_unchecked_keys(self.key_names, keyspace.database).take_remaining_keys()?;
         keyspace.block_client(
@@ -140,12 +140,19 @@ impl<'a> XreadRequest<'a> {
     }
 }
 
-/// The group of `command`, if that is a valid `XREADGROUP`.
-pub fn consumer_group(command: &[Bytes]) -> Option<Bytes> {
-    let (name, args) = command.split_first()?;
-    let args = name.eq_ignore_ascii_case(XREADGROUP.as_bytes()).then_some(args)?;
-    let request = XreadRequest::parse(&mut Args::new(args, Database::default()), XREADGROUP, 0);
-    Some(request.ok()?.group?.group)
+/// Returns `None` if `args` are malformed, or have no `BLOCK`.
+pub(in crate::redis::commands) fn xread_blocking_options(
+    args: &[Bytes],
+    command: &'static str,
+) -> Option<BlockingOptions> {
+    let request =
+        XreadRequest::parse(&mut Args::new(args, Database::default()), command, 0).ok()?;
+    let timeout = block_timeout(request.block_ms?);
+    Some(BlockingOptions { timeout, group: request.group.map(|option| option.group) })
+}
+
+fn block_timeout(timeout_ms: u64) -> Option<Duration> {
+    (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms))
 }
 
 fn read_block_timeout(args: &mut Args<'_>, now_ms: i64) -> Result<u64> {

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_commands::redis::link::{MAX_UPDATE_WEIGHT, WaitTicket, Waiter, WakeCondition};
-use raft_commands::redis::{ErrorCode, Reply, WaitCondition, consumer_group};
+use raft_commands::redis::{BlockingOptions, ErrorCode, Reply, WaitCondition};
 use raft_model::{Index, Time};
 
 use super::clients::{Client, ClientState, Clients, ReplyMode};
@@ -117,8 +117,8 @@ impl BlockingContext<'_> {
         let args = &mut job.call.commands[0];
         // The leader may have rewritten the command for the next attempt, as for the `$` of `XREAD`.
         *args = copy_args(if wait.retry_command.is_empty() { args } else { &wait.retry_command });
-        let condition = WakeCondition::for_command(wait.kind, &args[0]);
-        let group = consumer_group(args);
+        let group = BlockingOptions::parse(args).and_then(|options| options.group);
+        let condition = WakeCondition::for_command(wait.kind, group.is_some());
         let ticket = match (client.waiter(), position) {
             (Some(waiter), _) => waiter.ticket,
             (None, AttemptPosition::Logged(index, call)) => WaitTicket(index, call),
@@ -155,11 +155,11 @@ impl BlockingContext<'_> {
         if !may_retry {
             return self.end_wait(id, reply);
         }
-        let Some(timeout) = parse_timeout(&job.call.commands[0]) else {
+        // Usually the leader reports the timeout, but a rejected attempt hasn't reached one.
+        let Some(BlockingOptions { timeout, .. }) = BlockingOptions::parse(&job.call.commands[0])
+        else {
             return self.end_wait(id, reply);
         };
-        // In Redis, 0 means no timeout.
-        let timeout = if timeout.is_zero() { None } else { Some(timeout) };
         let blocked = self.clients[id.slot].blocked.get_or_insert_default();
         blocked.last_rejection = Some(reply.clone());
         let retry_at = Some(self.env.now() + RETRY_DELAY);
@@ -356,23 +356,4 @@ pub(crate) fn blocked_clients_info(clients: &Clients) -> String {
         "blocked_clients:{blocked_count}\r\ntotal_blocking_keys:{total_keys}\r\n\
              total_blocking_keys_on_nokey:{unblock_on_delete_keys}\r\n"
     )
-}
-
-/// Parses the timeout of a blocking command. Usually the leader does this, but a rejected attempt
-/// has not reached a leader. Returns `None` if the timeout is malformed.
-fn parse_timeout(args: &[Bytes]) -> Option<Duration> {
-    let is_keyword = |arg: &Bytes, name: &str| arg.eq_ignore_ascii_case(name.as_bytes());
-    let parse_number = |arg: &Bytes| str::from_utf8(arg).ok()?.parse::<f64>().ok();
-    let seconds = match &args[0].to_ascii_lowercase()[..] {
-        // `BLMPOP seconds numkeys key ...`
-        b"blmpop" | b"bzmpop" => parse_number(args.get(1)?)?,
-        // `XREAD ... BLOCK milliseconds ...`
-        b"xread" | b"xreadgroup" => {
-            let mut options = args.windows(2).filter(|pair| is_keyword(&pair[0], "block"));
-            options.find_map(|pair| parse_number(&pair[1]))? / 1000.0
-        }
-        // `BLPOP key ... seconds`
-        _ => parse_number(args.last()?)?,
-    };
-    Duration::try_from_secs_f64(seconds).ok()
 }

@@ -55,6 +55,10 @@ impl ConsumerQueues {
         if queue.active.is_empty() { queue.activate_oldest() } else { None }
     }
 
+    pub(super) fn forget_attempts(&mut self) {
+        self.queues.values_mut().for_each(|queue| queue.attempt_index = Index::ZERO);
+    }
+
     /// Removes a client, if it is a consumer.
     pub(super) fn remove(&mut self, ticket: WaitTicket, was_woken: bool) -> Vec<Activation> {
         let Some(group) = self.group_by_ticket.remove(&ticket) else { return Vec::new() };

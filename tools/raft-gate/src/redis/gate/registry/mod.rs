@@ -326,6 +326,9 @@ impl LinkRegistry {
     /// The link has broken. Unsent items are dropped, since the next link restores everything.
     pub(crate) fn on_link_lost(&mut self) {
         self.progress = None;
+        // After a recovery, the next leader's log may be shorter. So stream readers try once more.
+        self.waiters.values_mut().for_each(|(_, waiter)| waiter.attempt_index = Index::ZERO);
+        self.consumers.forget_attempts();
     }
 
     /// Takes the next update for the open link, with as many unsent items as fit. The consistency

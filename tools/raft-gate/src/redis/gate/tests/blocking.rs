@@ -150,7 +150,13 @@ fn in_flight_pop_survives_timeout_and_unblock() {
 
 #[test]
 fn client_blocks_until_its_timeout_without_leader() {
-    for command in ["BLPOP k 10", "BLMPOP 10 1 k LEFT", "XREAD BLOCK 10000 STREAMS k $"] {
+    for command in [
+        "BLPOP k 10",
+        "BLMPOP 10 1 k LEFT",
+        "XREAD BLOCK 10000 STREAMS k $",
+        "XREAD BLOCK 1 BLOCK 10000 STREAMS k $",
+        "XREADGROUP GROUP block 1 BLOCK 10000 STREAMS k >",
+    ] {
         let (mut harness, client) = Harness::with_client();
         harness.feed(client, &encode_pipeline(command));
         for _ in 0..10 {

@@ -119,6 +119,25 @@ fn all_consumers_learn_that_their_group_is_gone() {
 }
 
 #[test]
+fn readers_are_woken_after_the_log_was_rolled_back() {
+    let mut pool = Pool::new();
+    for _ in 0..20 {
+        check_replies(&mut pool.harness, pool.producer, &[("SET other 1", "+OK")]);
+    }
+    let mut readers = Vec::from_iter((0..3).map(|_| pool.add_consumer("g", 0)));
+    readers.push(pool.harness.connect());
+    pool.harness.feed(readers[3], &encode_pipeline("XREAD BLOCK 0 STREAMS k $"));
+    pool.settle();
+    pool.harness.node = Pool::new().harness.node;
+    pool.waiters.clear();
+    pool.harness.gate.on_link_lost(UserId::GATE);
+    pool.harness.gate.on_link_opened(UserId::GATE);
+    pool.add_entries(3);
+    pool.settle();
+    assert_eq!(pool.count_replies(&readers, "job"), 4);
+}
+
+#[test]
 fn timeouts_leave_one_consumer_with_the_leader() {
     let mut pool = Pool::new();
     (1..=20).for_each(|seconds| _ = pool.add_consumer("g", 1000 * seconds));
