@@ -1,16 +1,18 @@
 //! Evaluates mutants with a simulator build that contains all of them, each behind a runtime
 //! switch.
 //!
-//! A mutant can be killed by a sweep of seeds, or by a scope of the model checker.
+//! A mutant can be killed by a seed, or by a scope of the model checker.
 
 use std::fs;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
 
 use serde_json::Value;
 
 use super::required_markers::required_marker;
+use super::search_order::search_order;
 use super::subprocess::{command_error, run_command};
 use super::{ExplorationResult, Mutant, MutantError, PatchError, SourceTree, read_mutants, switch};
 
@@ -149,51 +151,49 @@ impl MutantHarness {
         {
             return Ok(MutantResult::KilledInScope { scope, violation });
         }
-        if let Some(recorded_seed) = mutant.seed
-            && let Some((seed, violation)) =
-                self.find_failing_seed(mutant, single_seed(recorded_seed), 1)?
-        {
-            return Ok(MutantResult::Killed { seed, seeds_tried: 1, violation });
-        }
-        Ok(match self.find_failing_seed(mutant, 0..limits.max_seeds, limits.jobs)? {
-            Some((seed, violation)) => {
-                MutantResult::Killed { seed, seeds_tried: seed + 1, violation }
-            }
-            None => MutantResult::Survived { seeds_tried: limits.max_seeds },
-        })
+        self.search(mutant, &search_order(mutant.seed, limits.max_seeds), limits.jobs)
     }
 
-    /// Sweeps until a seed fails with the mutant and passes without it.
-    fn find_failing_seed(
+    /// Finds the first of `seeds` that kills the mutant.
+    fn search(
         &self,
         mutant: &Mutant,
-        mut seeds: Range<u64>,
+        seeds: &[u64],
         jobs: u16,
-    ) -> Result<Option<(u64, String)>, MutantError> {
-        while !seeds.is_empty() {
-            let mutant_output = self.sweep(Some(mutant), seeds.clone(), jobs)?;
-            let Some((seed, violation)) = first_violation(&mutant_output)? else { break };
-            let baseline_output = self.sweep(None, single_seed(seed), 1)?;
-            if first_violation(&baseline_output)?.is_none() {
-                check_required_marker(mutant, seed, &baseline_output)?;
-                return Ok(Some((seed, violation)));
+    ) -> Result<MutantResult, MutantError> {
+        let next = AtomicUsize::new(0);
+        let work = || loop {
+            let position = next.fetch_add(1, Ordering::Relaxed);
+            if let Some(outcome) = self.try_seed(mutant, *seeds.get(position)?).transpose() {
+                next.store(seeds.len(), Ordering::Relaxed);
+                return Some((position, outcome));
             }
-            seeds.start = seed + 1;
-        }
-        Ok(None)
+        };
+        let first = thread::scope(|scope| {
+            let workers = Vec::from_iter((0..jobs).map(|_| scope.spawn(work)));
+            let outcomes = workers.into_iter().map(|it| it.join().expect("no worker panics"));
+            outcomes.flatten().min_by_key(|(position, _)| *position)
+        });
+        let Some((position, violation)) = first else {
+            return Ok(MutantResult::Survived { seeds_tried: seeds.len() as u64 });
+        };
+        let (seed, seeds_tried) = (seeds[position], position as u64 + 1);
+        Ok(MutantResult::Killed { seed, seeds_tried, violation: violation? })
     }
 
-    fn sweep(
-        &self,
-        mutant: Option<&Mutant>,
-        seeds: Range<u64>,
-        jobs: u16,
-    ) -> Result<Output, MutantError> {
-        let range = format!("{}..{}", seeds.start, seeds.end);
-        self.run_simulator(
-            mutant,
-            &["sweep", "--seeds", &range, "--jobs", &jobs.to_string(), "--json"],
-        )
+    /// Returns the violation, if the seed fails with the mutant and passes without it.
+    fn try_seed(&self, mutant: &Mutant, seed: u64) -> Result<Option<String>, MutantError> {
+        let range = format!("{seed}..{}", seed.saturating_add(1));
+        let args = ["sweep", "--seeds", &range, "--jobs", "1", "--json"];
+        let Some(violation) = read_violation(&self.run_simulator(Some(mutant), &args)?)? else {
+            return Ok(None);
+        };
+        let baseline_output = self.run_simulator(None, &args)?;
+        if read_violation(&baseline_output)?.is_some() {
+            return Ok(None);
+        }
+        check_required_marker(mutant, seed, &baseline_output)?;
+        Ok(Some(violation))
     }
 
     /// Runs the simulator with one mutant enabled, or with none.
@@ -207,10 +207,6 @@ impl MutantHarness {
         command.env(switch::MUTANT_ENV_VAR, mutant.map(Mutant::full_name).unwrap_or_default());
         run_command(&mut command)
     }
-}
-
-const fn single_seed(seed: u64) -> Range<u64> {
-    seed..seed.saturating_add(1)
 }
 
 /// Creates the work directory, and waits until no other process is building there.
@@ -259,21 +255,19 @@ fn check_required_marker(
     Err(MutantError::new(mutant.path.display(), message))
 }
 
-/// Returns the lowest failing seed of a sweep, and its violation. A simulation that died or timed
-/// out is an error, because no check evaluated it and the host may be at fault.
-fn first_violation(sweep_output: &Output) -> Result<Option<(u64, String)>, MutantError> {
+/// Returns the violation that a sweep of one seed has found. A simulation that died or timed out is
+/// an error, because no check evaluated it and the host may be at fault.
+fn read_violation(sweep_output: &Output) -> Result<Option<String>, MutantError> {
     if sweep_output.status.success() {
         return Ok(None);
     }
     let parse_error = || command_error("a sweep", sweep_output);
     let report: Value = serde_json::from_slice(&sweep_output.stdout).map_err(|_| parse_error())?;
-    let violations = report["findings"].as_array().ok_or_else(parse_error)?;
-    let first = violations.iter().min_by_key(|violation| violation["seed"].as_u64());
-    let first = first.ok_or_else(parse_error)?;
-    let seed = first["seed"].as_u64().ok_or_else(parse_error)?;
-    let text = first["text"].as_str().ok_or_else(parse_error)?;
-    if first["is_unfinished"] == true {
+    let finding = &report["findings"][0];
+    let seed = finding["seed"].as_u64().ok_or_else(parse_error)?;
+    let text = finding["text"].as_str().ok_or_else(parse_error)?;
+    if finding["is_unfinished"] == true {
         return Err(MutantError::new(format!("seed {seed}"), format!("no verdict, since {text}")));
     }
-    Ok(Some((seed, text.to_owned())))
+    Ok(Some(text.to_owned()))
 }

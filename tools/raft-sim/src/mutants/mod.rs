@@ -2,7 +2,7 @@
 //!
 //! A *mutant* is a deliberate bug, stored as a patch in `tools/raft-sim/mutants/` so that the
 //! product code contains no trace of it. The simulator builds a copy of the source tree with all
-//! mutants, and runs a range of seeds (a *sweep*) with one mutant enabled. The mutant is *killed*
+//! mutants, and runs many seeds with one mutant enabled. The mutant is *killed*
 //! if a seed fails with it and passes without it. Otherwise it *survives*. Reports print these
 //! results as "found" and "not found".
 
@@ -13,6 +13,7 @@ mod patch;
 mod refresh;
 mod report;
 mod required_markers;
+mod search_order;
 mod subprocess;
 mod switch;
 mod tree;
