@@ -24,7 +24,7 @@ use super::timers::Timer;
 
 /// How many election timeouts a named target gets to catch up, if the request's deadline allows.
 /// Any other target gets one, since it is the best peer and the leader may have to leave. For a
-/// client's request, a timeout in which the target has advanced doesn't count.
+/// client's request, a timeout in which the target has advanced or declines doesn't count.
 const NAMED_TARGET_TIMEOUTS: u32 = 8;
 
 /// A leadership transfer in progress.
@@ -359,7 +359,7 @@ impl Raft {
     /// Fails the transfer, unless its target still responds and has time left to catch up.
     pub(super) fn on_transfer_timeout(&mut self) {
         // Under overload, the entries in flight may take longer than an election timeout.
-        if self.has_requested_target_advanced() {
+        if self.has_requested_target_advanced() || self.awaits_declining_target() {
             return self.set_transfer_timer();
         }
         let may_wait = self.transfer_and_target().is_some_and(|(transfer, target)| {
@@ -381,6 +381,17 @@ impl Raft {
                 && transfer.timeout_now_sent_at.is_none()
                 && transfer.give_up_at.is_some_and(|give_up_at| self.now < give_up_at)
                 && !transfer.must_step_down
+        })
+    }
+
+    /// Whether a client's transfer waits for its target to apply a backlog. The request's deadline
+    /// ends that wait.
+    #[must_use]
+    pub fn awaits_declining_target(&self) -> bool {
+        self.transfer_and_target().is_some_and(|(transfer, target)| {
+            transfer.has_waiting_client()
+                && target.leadership_readiness.has_declined()
+                && self.is_eligible_target(target)
         })
     }
 

@@ -175,6 +175,26 @@ fn target_that_declines_repeatedly_cannot_prolong_the_transfer() {
 }
 
 #[test]
+fn client_waits_until_its_deadline_for_a_target_with_an_apply_backlog() {
+    for (backlog_steps, succeeds) in [(100, true), (200, false)] {
+        let mut node = leader(0);
+        node.decline(2);
+        node.decline(3);
+        node.transfer(1, None);
+        let deadline = node.now + 200 * STEP;
+        node.handle(Input::TransferDeadline { token: RequestToken(1), deadline });
+        for _ in 0..backlog_steps {
+            node.advance(STEP);
+            node.decline(2);
+            node.decline(3);
+        }
+        assert_eq!(node.is_rejected(1, RaftError::TransferFailed), !succeeds);
+        node.acknowledge_all(3);
+        assert_eq!(node.is_paused(), succeeds);
+    }
+}
+
+#[test]
 fn writes_resume_if_only_a_lagging_target_remains() {
     let mut node = leader(1500);
     node.transfer(1, None);

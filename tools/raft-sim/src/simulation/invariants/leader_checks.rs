@@ -143,11 +143,12 @@ impl Simulation {
             transferee.is_some() && transferee == previous.transferee && !may_retry;
         let is_paused =
             is_same_transfer && raft.proposal_error(0) == Some(RaftError::TransferInProgress);
+        let should_end = is_same_transfer && !raft.awaits_declining_target();
         Some(LeaderCheckState {
             snapshot_transfers: Vec::new(),
             peak_log_bytes: 0,
             transferee,
-            transferee_checks: if is_same_transfer { previous.transferee_checks + 1 } else { 0 },
+            transferee_checks: if should_end { previous.transferee_checks + 1 } else { 0 },
             handover_checks: if is_paused { previous.handover_checks + 1 } else { 0 },
             disk_stall_checks: if should_step_down { previous.disk_stall_checks + 1 } else { 0 },
         })

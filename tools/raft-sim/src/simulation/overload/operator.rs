@@ -35,6 +35,14 @@ impl LoadSource for Operator {
 }
 
 impl Simulation {
+    /// How long the slowest node needs for the entries that the fastest one has applied.
+    fn apply_backlog(&self) -> Duration {
+        let applied = || self.observed.iter().map(|observed| observed.applied.index.0);
+        let entries = applied().max().unwrap_or_default() - applied().min().unwrap_or_default();
+        let entry_time = self.scenario.flows.as_ref().and_then(|plan| plan.conditions.entry_time);
+        entry_time.unwrap_or_default() * entries as u32
+    }
+
     /// Transfers the leadership to a follower that the seed chooses, or else to any.
     pub(super) fn check_transfer(&mut self) -> Result<(), CheckError> {
         let (mut rng, index) =
@@ -43,7 +51,8 @@ impl Simulation {
         let next = |leader: NodeId| leader.number() % self.scenario.initial_nodes as u16 + 1;
         let target = leader.filter(|_| rng.flip_coin()).and_then(|it| NodeId::new(next(it.id)));
         let mut shared = SharedDispatcher::new(&self.scenario, SocketOwner::Load(index), &mut rng);
-        let timeout = TIMEOUT.max(3 * self.scenario.election_timeout);
+        // A follower must first apply its backlog, for which the leader leaves it most of the time.
+        let timeout = TIMEOUT.max(3 * self.scenario.election_timeout) + 2 * self.apply_backlog();
         shared.dispatcher.submit(
             ClientRequest::transfer(target),
             0,
