@@ -287,6 +287,7 @@ impl Driver {
         let index = run.append(consensus, log, replica, proposal, waiter)?.index;
         flow.on_write_appended(replica, rules.write_id(command), index);
         if kind == EntryKind::PERMISSIONS {
+            flow.on_barrier_appended(index);
             let outbox = consensus.outbox();
             access.on_change_appended(
                 outbox,

@@ -261,9 +261,14 @@ fn write_window_keeps_up_with_fixed_ones() {
     // Mixed lanes, slow syncs, some slow syncs among fast ones, a custom state machine, a slow
     // transfer, and slow syncs of which the first window holds one write. Then a small write that
     // waits behind larger ones, and one at a gate whose bulk writes need ever more sessions. Then a
-    // flood, and large writes beside a crowd.
-    let seeds = [97, 28, 147, 247, 20, 9036, 40002, 40216, 209, 190];
+    // flood with slow syncs, whose commit groups can't grow, and large writes beside a crowd.
+    let seeds = [97, 28, 147, 247, 20, 9036, 40002, 40216, 173, 190];
     assert_seeds_reach(Fault::Flows, &seeds, "keeps up with the best fixed window");
+}
+
+#[test]
+fn changes_of_permissions_cost_neither_small_writes_nor_throughput() {
+    assert_seeds_reach(Fault::Overloads, &[22, 115], "overloaded disk");
 }
 
 #[test]

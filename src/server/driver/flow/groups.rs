@@ -27,9 +27,10 @@ impl CommitGroups {
         self.gatherer.deadline()
     }
 
-    /// Holds or releases the new entries. This must precede each poll of the core.
+    /// Holds or releases the new entries. This must precede each poll of the core. While the log
+    /// `is_full`, the expected writes couldn't join them.
     #[inline]
-    pub(super) fn gather(&mut self, consensus: &mut RaftHandle, applied: Index) {
+    pub(super) fn gather(&mut self, consensus: &mut RaftHandle, applied: Index, is_full: bool) {
         let (now, raft) = (consensus.now(), consensus.raft());
         let last = raft.last_log_id().index;
         self.gatherer.observe(now, self.released.0.saturating_sub(applied.0), self.write_count);
@@ -38,7 +39,7 @@ impl CommitGroups {
         }
         let may_hold = last.0 == self.released.0 + self.write_count
             && raft.leadership_term().is_some()
-            && !(raft.is_transferring() || consensus.is_stopping() || self.is_disabled);
+            && !(is_full || raft.is_transferring() || consensus.is_stopping() || self.is_disabled);
         if !may_hold {
             self.gatherer.start_group(now);
         } else if self.deadline().is_some_and(|deadline| deadline <= now) {

@@ -197,6 +197,11 @@ impl FlowControl {
         }
     }
 
+    /// Records that no write will be appended until the entry at `index` is applied.
+    pub(crate) const fn on_barrier_appended(&mut self, index: Index) {
+        self.window.barrier = Some(index);
+    }
+
     /// Records that the log thread has made this many bytes of entries durable.
     pub(crate) fn record_sync(&mut self, bytes: u64, elapsed: Duration) {
         self.groups.record_sync(bytes, elapsed);
@@ -205,7 +210,8 @@ impl FlowControl {
     /// Decides whether the newest writes wait for others, to form a commit group with them.
     #[inline]
     pub(crate) fn gather_writes(&mut self, consensus: &mut RaftHandle, replica: &Replica) {
-        self.groups.gather(consensus, replica.applied_index());
+        let is_full = self.queue.len() > 0 && self.window.is_half_full();
+        self.groups.gather(consensus, replica.applied_index(), is_full);
     }
 
     /// Takes note of the entries that have become durable, committed or applied.

@@ -22,9 +22,6 @@ const PAUSES_PER_TARGET: u32 = 2;
 const MAX_TARGET_FOR_BASE: Duration = Duration::from_millis(650);
 const MAX_TARGET_FOR_PAUSES: Duration = Duration::from_millis(500);
 
-/// A disk may take the whole window into one sync. A small write that just misses it waits for two.
-const MAX_PAUSE: Duration = Duration::from_millis(440);
-
 const INITIAL_BYTES: u64 = 64 << 10;
 const MIN_BYTES: u64 = 16 << 10;
 
@@ -126,12 +123,9 @@ impl Sizer {
     }
 
     pub(super) fn end_round(&mut self) {
-        let Delivery { latency, backlog, pause } = std::mem::take(&mut self.round);
-        let target = self.target();
-        // The longest acceptable pause counts like the target.
-        let max_pause = MAX_PAUSE.max(QUEUEING_DELAY + 2 * self.base_latency);
-        let latency = latency.max(target.mul_f64(pause.div_duration_f64(max_pause)));
+        let Delivery { latency, backlog, .. } = std::mem::take(&mut self.round);
         let previous = std::mem::replace(&mut self.previous_round_latency, latency);
+        let target = self.target();
         if latency <= target {
             // It at most doubles, because a short burst may pass a link faster than a long one.
             self.limit = self.limit.max(backlog.scale(latency.max(target / 2), target));
@@ -139,8 +133,7 @@ impl Sizer {
             let smaller = backlog.scale(latency.min(previous), target);
             self.limit = self.limit.min(smaller).max(self.min_limit());
         }
-        let pause_per_write = pause.div_f64(backlog.entries.max(1) as f64);
-        if latency < target * 9 / 10 && pause + pause_per_write <= max_pause {
+        if latency < target * 9 / 10 {
             // A window of a few large writes would never gain a whole one.
             self.limit = self.limit.max(backlog.saturating_add(backlog.part(backlog.entries)));
         }

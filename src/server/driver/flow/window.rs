@@ -18,6 +18,10 @@ const HEADROOM_DIVISOR: u64 = 4;
 /// The window narrows to this fraction while a transfer's target has to catch up.
 const NARROW_DIVISOR: u64 = 4;
 
+/// It also narrows after a barrier that took longer than this. The small writes that have waited for
+/// that one shouldn't then share their sync with a whole window.
+const SLOW_BARRIER: Duration = Duration::from_millis(300);
+
 /// A narrow window would still keep a slow state machine busy, and a transfer's target, which is no
 /// faster, would never catch up. So it also *rests*, for this multiple of the time spent applying.
 const REST_PER_APPLY_TIME: u32 = 3;
@@ -97,6 +101,8 @@ pub(super) struct Window {
     portions: VecDeque<Portion>,
     progress: LogProgress,
     pub(super) is_transferring: bool,
+    /// The latest *barrier*: an entry behind which all writes wait until it is applied.
+    pub(super) barrier: Option<Index>,
     /// When the current rest ends.
     pub(super) rest_end: Option<Time>,
     is_stalled: bool,
@@ -116,6 +122,7 @@ impl Window {
             portions: VecDeque::new(),
             progress: LogProgress::default(),
             is_transferring: false,
+            barrier: None,
             rest_end: None,
             is_stalled: false,
             latest_latency: Duration::ZERO,
@@ -128,7 +135,7 @@ impl Window {
         self.portions.clear();
         self.latest_latency = Duration::ZERO;
         (self.in_flight, self.in_headroom) = Default::default();
-        (self.is_stalled, self.rest_end) = (false, None);
+        (self.is_stalled, self.rest_end, self.barrier) = (false, None, None);
     }
 
     pub(super) const fn is_stalled(&self) -> bool {
@@ -137,6 +144,11 @@ impl Window {
 
     pub(super) fn is_empty(&self) -> bool {
         self.portions.is_empty()
+    }
+
+    /// Below that, the window takes a write of any size.
+    pub(super) fn is_half_full(&self) -> bool {
+        !self.in_flight.is_below(self.capacity(Quota::Window).part(2))
     }
 
     pub(super) const fn in_flight(&self) -> Load {
@@ -155,10 +167,15 @@ impl Window {
     pub(super) fn capacity(&self, quota: Quota) -> Load {
         match quota {
             _ if self.is_stalled || self.rest_end.is_some() => Load::default(),
-            Quota::Window if self.is_transferring => self.limit().part(NARROW_DIVISOR),
+            Quota::Window if self.is_narrow() => self.limit().part(NARROW_DIVISOR),
             Quota::Window => self.limit(),
             Quota::Headroom => self.limit().part(HEADROOM_DIVISOR),
         }
+    }
+
+    fn is_narrow(&self) -> bool {
+        let follows_barrier = self.barrier == Some(self.progress.applied);
+        self.is_transferring || (follows_barrier && self.latest_latency > SLOW_BARRIER)
     }
 
     /// The part of the capacity that is unused.
@@ -380,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn two_syncs_of_a_whole_window_take_under_a_second() {
+    fn group_that_shares_a_sync_does_not_widen_the_window_without_end() {
         for write_ms in 40..200 {
             let (mut window, size) = (Window::new(false), Load { bytes: 30_000, entries: 1 });
             let (mut now, mut last) = (Time::ZERO, Index::ZERO);
@@ -392,10 +409,29 @@ mod tests {
                     window.on_appended(now, last, size, Load::default(), now);
                 }
                 let sync_time = Duration::from_millis(count * write_ms);
-                assert!(2 * sync_time < Duration::from_secs(1), "{count} x {write_ms} ms");
+                assert!(
+                    sync_time < Duration::from_millis(650 + write_ms),
+                    "{count} x {write_ms} ms"
+                );
                 now = now + sync_time;
                 let progress = LogProgress { durable: last, committed: last, applied: last };
                 window.on_progress(now, progress);
+            }
+        }
+    }
+
+    #[test]
+    fn window_narrows_for_one_commit_after_a_slow_barrier() {
+        for (barrier_ms, divisor) in [(100, 1), (500, NARROW_DIVISOR)] {
+            let (mut window, size) = (Window::new(false), Load { bytes: 100, entries: 1 });
+            window.barrier = Some(Index(1));
+            let mut now = Time::ZERO;
+            for (applied, divisor) in [(Index(1), divisor), (Index(2), 1)] {
+                window.on_appended(now, applied, size, Load::default(), now);
+                now = now + Duration::from_millis(barrier_ms);
+                let progress = LogProgress { durable: applied, committed: applied, applied };
+                window.on_progress(now, progress);
+                assert_eq!(window.room(Quota::Window), window.limit().part(divisor));
             }
         }
     }
