@@ -111,9 +111,10 @@ pub enum Input {
         allow_lease: bool,
     },
     /// Transfer leadership. The core responds with [`Output::LeadershipTransferred`] or
-    /// [`Output::Rejected`] within two election timeouts, or nine if the target is named. A node
-    /// that isn't the leader rejects the request immediately, and a transfer to the leader itself
-    /// succeeds immediately.
+    /// [`Output::Rejected`] within two election timeouts, or nine if the target is named. With
+    /// an [`Input::TransferDeadline`], it may wait until then for a target that is catching up. A
+    /// node that isn't the leader rejects the request immediately, and a transfer to the leader
+    /// itself succeeds immediately.
     TransferLeadership {
         /// Returned with the response.
         token: RequestToken,

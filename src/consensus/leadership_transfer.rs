@@ -96,8 +96,8 @@ impl LeadershipTransfer {
     }
 
     /// Whether a client's request decides how long the transfer may take.
-    const fn has_waiting_client(&self) -> bool {
-        self.give_up_at.is_some() && !self.must_step_down
+    fn has_waiting_client(&self, now: Time) -> bool {
+        self.give_up_at.is_some_and(|give_up_at| now < give_up_at) && !self.must_step_down
     }
 
     /// The outcome if the leader steps down. Only after TimeoutNow can a higher term be the result
@@ -379,8 +379,7 @@ impl Raft {
         self.transfer_and_target().is_some_and(|(transfer, target)| {
             transfer.checked_index < target.match_index
                 && transfer.timeout_now_sent_at.is_none()
-                && transfer.give_up_at.is_some_and(|give_up_at| self.now < give_up_at)
-                && !transfer.must_step_down
+                && transfer.has_waiting_client(self.now)
         })
     }
 
@@ -389,7 +388,7 @@ impl Raft {
     #[must_use]
     pub fn awaits_declining_target(&self) -> bool {
         self.transfer_and_target().is_some_and(|(transfer, target)| {
-            transfer.has_waiting_client()
+            transfer.has_waiting_client(self.now)
                 && target.leadership_readiness.has_declined()
                 && self.is_eligible_target(target)
         })
@@ -498,7 +497,7 @@ impl Raft {
         if is_due {
             // A client's target may have used up most of the timeout. If writes resumed during its
             // election, their outcome would be unknown, and the client would be told of a failure.
-            if !transfer.has_sent_timeout_now && transfer.has_waiting_client() {
+            if transfer.timeout_now_sent_at.is_none() && transfer.has_waiting_client(self.now) {
                 self.timers.set(Timer::Transfer, self.now + self.config.election_timeout);
             }
             transfer.timeout_now_sent_at = Some(self.now);

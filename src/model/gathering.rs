@@ -18,6 +18,10 @@ const SMALL_SYNC_BYTES: u64 = 32 << 10;
 /// A group counts as complete even if one in so many writes is missing.
 const MISSING_DIVISOR: u64 = 8;
 
+/// A group starts at most this long after the previous one. A small write would otherwise wait for
+/// two syncs of large groups, and it should take less than a second.
+const MAX_INTERVAL: Duration = Duration::from_millis(400);
+
 /// The longest pause, in commits.
 const MAX_PAUSE: u32 = 256;
 
@@ -84,7 +88,8 @@ impl Gatherer {
             return Some(Time::ZERO);
         }
         let sync_count = 1 + u32::from(self.was_queued);
-        let latest = self.started_at + sync_count * self.sync_time + self.flush_time;
+        let latest =
+            self.started_at + MAX_INTERVAL.min(sync_count * self.sync_time + self.flush_time);
         if self.in_flight > 0 {
             return Some(latest);
         }
@@ -162,6 +167,16 @@ mod tests {
         gatherer.start_due_group(at(2000));
         gatherer.observe(at(2100), 1, 1);
         assert_eq!(gatherer.deadline(), Some(at(4000)));
+    }
+
+    #[test]
+    fn write_does_not_wait_for_a_very_long_sync_to_join_the_next() {
+        let mut gatherer = after_commit(5);
+        gatherer.record_sync(1 << 20, Duration::from_millis(550), Duration::MAX);
+        gatherer.observe(at(2000), 0, 5);
+        gatherer.start_due_group(at(2000));
+        gatherer.observe(at(2100), 5, 1);
+        assert_eq!(gatherer.deadline(), Some(at(402_000)));
     }
 
     #[test]

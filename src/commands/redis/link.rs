@@ -109,7 +109,7 @@ pub struct Waiter {
     pub ticket: WaitTicket,
     pub condition: WakeCondition,
     /// The index of the entry in which the client's command last ran and found nothing. If it ran
-    /// as a read, the index after the read index.
+    /// as a read, the index after the read index. Zero if the gate has lost its link since.
     pub attempt_index: Index,
     /// The keys, including their database prefix.
     pub keys: Vec<Bytes>,

@@ -294,7 +294,7 @@ fn deadline_fails_neither_another_transfer_nor_one_whose_target_campaigns() {
 fn target_has_a_whole_timeout_to_campaign_however_late_it_catches_up() {
     let timeout_steps =
         (Config::new(member(1)).election_timeout.as_millis() / STEP.as_millis()) as u32;
-    for delay_steps in 0..timeout_steps {
+    for (delay_steps, declines) in (0..timeout_steps).flat_map(|it| [(it, false), (it, true)]) {
         let mut node = leader(1);
         node.transfer(1, Some(3));
         let deadline = node.now + 100 * STEP;
@@ -307,6 +307,10 @@ fn target_has_a_whole_timeout_to_campaign_however_late_it_catches_up() {
                 node.advance(STEP);
             }
         };
+        if declines {
+            node.assert_hands_over_to(3);
+            node.decline(3);
+        }
         wait(&mut node, delay_steps);
         node.assert_hands_over_to(3);
         wait(&mut node, timeout_steps - 1);

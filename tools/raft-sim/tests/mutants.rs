@@ -167,7 +167,7 @@ fn main() {
 }
 "##;
 
-const LIMITS: MutantLimits = MutantLimits { max_seeds: 20, jobs: 1 };
+const LIMITS: MutantLimits = MutantLimits { max_seeds: 20, jobs: 2 };
 
 /// A git repository with a tiny simulator, which the real compiler builds.
 struct TestRepo {

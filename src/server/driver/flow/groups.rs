@@ -27,8 +27,8 @@ impl CommitGroups {
         self.gatherer.deadline()
     }
 
-    /// Holds or releases the new entries. This must precede each poll of the core. While the log
-    /// `is_full`, the expected writes couldn't join them.
+    /// Holds or releases the new entries. This must precede each poll of the core. The window
+    /// `is_full` if writes wait for room, which only a commit can make.
     #[inline]
     pub(super) fn gather(&mut self, consensus: &mut RaftHandle, applied: Index, is_full: bool) {
         let (now, raft) = (consensus.now(), consensus.raft());

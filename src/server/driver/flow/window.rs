@@ -103,6 +103,7 @@ pub(super) struct Window {
     pub(super) is_transferring: bool,
     /// The latest *barrier*: an entry behind which all writes wait until it is applied.
     pub(super) barrier: Option<Index>,
+    follows_slow_barrier: bool,
     /// When the current rest ends.
     pub(super) rest_end: Option<Time>,
     is_stalled: bool,
@@ -123,6 +124,7 @@ impl Window {
             progress: LogProgress::default(),
             is_transferring: false,
             barrier: None,
+            follows_slow_barrier: false,
             rest_end: None,
             is_stalled: false,
             latest_latency: Duration::ZERO,
@@ -135,7 +137,8 @@ impl Window {
         self.portions.clear();
         self.latest_latency = Duration::ZERO;
         (self.in_flight, self.in_headroom) = Default::default();
-        (self.is_stalled, self.rest_end, self.barrier) = (false, None, None);
+        (self.is_stalled, self.rest_end) = (false, None);
+        (self.follows_slow_barrier, self.barrier) = (false, None);
     }
 
     pub(super) const fn is_stalled(&self) -> bool {
@@ -174,8 +177,7 @@ impl Window {
     }
 
     fn is_narrow(&self) -> bool {
-        let follows_barrier = self.barrier == Some(self.progress.applied);
-        self.is_transferring || (follows_barrier && self.latest_latency > SLOW_BARRIER)
+        self.is_transferring || self.follows_slow_barrier
     }
 
     /// The part of the capacity that is unused.
@@ -288,12 +290,14 @@ impl Window {
             largest = std::cmp::max_by_key(portion.size, largest, |size| size.bytes);
             (newest, self.last_applied_at) = (Some(portion), now);
         }
-        let Portion { backlog, stages, .. } = newest?;
+        let Portion { backlog, stages, last_index, .. } = newest?;
         if self.portions.front().is_none_or(|oldest| oldest.stages.appended_at > self.round_start) {
             self.sizer.end_round();
             self.round_start = now;
         }
         self.latest_latency = now.since(stages.appended_at);
+        self.follows_slow_barrier =
+            self.barrier == Some(last_index) && self.latest_latency > SLOW_BARRIER;
         let all = backlog.max(final_backlog);
         Some(LatencySample {
             received_at,
@@ -426,8 +430,10 @@ mod tests {
             let (mut window, size) = (Window::new(false), Load { bytes: 100, entries: 1 });
             window.barrier = Some(Index(1));
             let mut now = Time::ZERO;
-            for (applied, divisor) in [(Index(1), divisor), (Index(2), 1)] {
-                window.on_appended(now, applied, size, Load::default(), now);
+            for (index, divisor) in [(Index(1), divisor), (Index(3), 1)] {
+                window.on_appended(now, index, size, Load::default(), now);
+                // An entry of the leader's own follows.
+                let applied = index.next();
                 now = now + Duration::from_millis(barrier_ms);
                 let progress = LogProgress { durable: applied, committed: applied, applied };
                 window.on_progress(now, progress);
