@@ -268,7 +268,7 @@ fn write_window_keeps_up_with_fixed_ones() {
 
 #[test]
 fn changes_of_permissions_cost_neither_small_writes_nor_throughput() {
-    assert_seeds_reach(Fault::Overloads, &[22, 115], "overloaded disk");
+    assert_seeds_reach(Fault::Overloads, &[22, 115], "copes with an overloaded disk");
 }
 
 #[test]

@@ -32,7 +32,7 @@ fn wait_for_latest_leader(cluster: &Cluster) -> u16 {
 }
 
 #[test]
-#[ignore = "needs tools/test"]
+#[ignore = "needs idle CPUs"]
 fn deposed_leader_never_serves_stale_read_after_pause() {
     thread::scope(|scope| {
         for _ in 0..CLUSTER_COUNT {

@@ -79,7 +79,7 @@ def too_long():
     client.set("k", value)
     echo = "ECHO " + "e" * (1 << 20)
     replies = send(client, ["INCR n"] + ["GET k"] * 60 + [echo] * 100 + ["INCR n"])
-    assert replies[:61] == [1] + [value] * 60
+    assert replies[:61] == [1] + [value] * 60, f"INCR has returned {replies[0]}"
     assert "the pipeline is too long" in str(replies[-1]), replies[-1]
     assert len(replies) == 162
     assert client.incr("n") == 2

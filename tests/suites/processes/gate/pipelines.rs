@@ -57,7 +57,7 @@ fn pipeline_with_100_mb_of_replies_executes_once() {
 }
 
 #[test]
-#[ignore = "needs redis-py"]
+#[ignore = "needs redis-py and idle CPUs"]
 fn tail_of_oversized_pipeline_is_rejected_and_nothing_is_repeated() {
     let (_cluster, gate) = cluster_with_gate(&ClusterSpec::SINGLE_NODE);
     PythonWorker::start(&gate, "pipelines.py", &["too_long"]).stop();

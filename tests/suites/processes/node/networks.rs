@@ -67,7 +67,7 @@ fn saturated_links_are_not_reported_as_lossy() {
 }
 
 #[test]
-#[ignore = "needs root, python3 and --full"]
+#[ignore = "needs root, python3, idle CPUs and --full"]
 fn overload_of_a_link_with_a_short_queue_is_not_blamed_on_the_disks() {
     run_script("full_link_with_short_queue");
 }
