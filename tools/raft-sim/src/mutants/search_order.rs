@@ -1,15 +1,18 @@
 //! Decides in which order seeds are tried on a mutant.
 //!
 //! After a change of the code, the seed in a patch often takes another course and misses the bug. Its
-//! scenario still shows which faults expose it, and some of those occur in only one seed of 25.
+//! scenario usually still shows which faults expose it, and some of those occur in only one seed of 25.
+//! But a new kind of fault may have given it another scenario, so ordinary seeds take turns with those.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use clap::ValueEnum;
 
 use crate::simulation::{Fault, Scenario, ScenarioOverrides};
 
-/// Returns the `recorded` seed, and then the others below `count`, the most similar ones first.
+/// Returns the `recorded` seed, and then the others below `count`: in turn the most similar one, and
+/// the lowest.
 pub(super) fn search_order(recorded: Option<u64>, count: u64) -> Vec<u64> {
     let Some(recorded) = recorded else { return (0..count).collect() };
     let model = traits(recorded);
@@ -25,7 +28,10 @@ pub(super) fn search_order(recorded: Option<u64>, count: u64) -> Vec<u64> {
         let shared = weights.iter().zip(is_shared).filter(|(_, is_shared)| **is_shared);
         Reverse(shared.map(|(weight, _)| weight).sum::<usize>())
     });
-    [recorded].into_iter().chain(others.into_iter().map(|(seed, _)| seed)).collect()
+    let similar = [recorded].into_iter().chain(others.into_iter().map(|(seed, _)| seed));
+    let lowest = (0..count).chain([recorded]);
+    let mut seen = BTreeSet::new();
+    similar.zip(lowest).flat_map(<[u64; 2]>::from).filter(|seed| seen.insert(*seed)).collect()
 }
 
 fn traits(seed: u64) -> Vec<bool> {
@@ -40,14 +46,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seeds_with_the_same_rare_fault_come_first_and_none_is_left_out() {
+    fn seeds_with_the_same_rare_fault_alternate_with_the_lowest_and_none_is_left_out() {
         let has_archives = |seed: &u64| {
             Scenario::generate(*seed, &ScenarioOverrides::default()).faults == [Fault::Archives]
         };
         let similar = Vec::from_iter((0..1000).filter(has_archives));
         let mut order = search_order(Some(similar[3]), 1000);
         assert_eq!(order[0], similar[3]);
-        assert!(order[..similar.len()].iter().all(has_archives));
+        let early = &order[..2 * similar.len()];
+        assert!(similar.iter().all(|seed| early.contains(seed)));
+        assert!((0..similar.len() as u64).all(|seed| early.contains(&seed)));
         order.sort_unstable();
         assert!(order.into_iter().eq(0..1000));
     }
