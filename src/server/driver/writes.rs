@@ -149,7 +149,7 @@ impl Driver {
 impl Driver {
     /// Admits waiting writes while the log has room. Returns whether any left the queue.
     pub(super) fn admit_waiting_writes(&mut self) -> bool {
-        self.flow.observe_log(&mut self.consensus, &self.replica);
+        self.flow.observe_log(&mut self.consensus, &self.replica, self.access.last_change());
         let waiting_count = self.flow.waiting_write_count();
         while self.flow.waiting_write_count() > 0
             && !self.is_changing_permissions()
@@ -287,7 +287,6 @@ impl Driver {
         let index = run.append(consensus, log, replica, proposal, waiter)?.index;
         flow.on_write_appended(replica, rules.write_id(command), index);
         if kind == EntryKind::PERMISSIONS {
-            flow.on_barrier_appended(index);
             let outbox = consensus.outbox();
             access.on_change_appended(
                 outbox,

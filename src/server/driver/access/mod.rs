@@ -89,6 +89,11 @@ impl AccessControl {
         }
     }
 
+    /// No entry after this index changes users or roles.
+    pub(crate) const fn last_change(&self) -> Index {
+        self.permission_entries.last
+    }
+
     /// Whether a permission change may be pending beyond the state machine's `applied` index.
     pub(crate) fn has_unapplied_changes(&self, applied: Index) -> bool {
         applied < self.permission_entries.last

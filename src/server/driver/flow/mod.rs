@@ -197,11 +197,6 @@ impl FlowControl {
         }
     }
 
-    /// Records that no write will be appended until the entry at `index` is applied.
-    pub(crate) const fn on_barrier_appended(&mut self, index: Index) {
-        self.window.barrier = Some(index);
-    }
-
     /// Records that the log thread has made this many bytes of entries durable.
     pub(crate) fn record_sync(&mut self, bytes: u64, elapsed: Duration) {
         self.groups.record_sync(bytes, elapsed);
@@ -210,17 +205,25 @@ impl FlowControl {
     /// Decides whether the newest writes wait for others, to form a commit group with them.
     #[inline]
     pub(crate) fn gather_writes(&mut self, consensus: &mut RaftHandle, replica: &Replica) {
-        let is_full = self.queue.len() > 0 && self.window.is_half_full();
+        let is_full = self.queue.len() > 0
+            && !self.room(Quota::Window, Load::default(), false).takes(Load::default(), usize::MAX);
         self.groups.gather(consensus, replica.applied_index(), is_full);
     }
 
-    /// Takes note of the entries that have become durable, committed or applied.
-    pub(crate) fn observe_log(&mut self, consensus: &mut RaftHandle, replica: &Replica) {
+    /// Takes note of the entries that have become durable, committed or applied. No write is
+    /// appended between the entry at `barrier` and the moment when that is applied.
+    pub(crate) fn observe_log(
+        &mut self,
+        consensus: &mut RaftHandle,
+        replica: &Replica,
+        barrier: Index,
+    ) {
         let progress = LogProgress {
             durable: consensus.raft().durable_index(),
             committed: consensus.raft().commit_index(),
             applied: replica.applied_index(),
         };
+        self.window.barrier = barrier;
         self.window.is_transferring = consensus.raft().is_transferring();
         if let Some(sample) = self.window.on_progress(consensus.now(), progress) {
             self.monitor.on_applied(consensus, &sample);

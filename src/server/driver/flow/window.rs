@@ -102,7 +102,7 @@ pub(super) struct Window {
     progress: LogProgress,
     pub(super) is_transferring: bool,
     /// The latest *barrier*: an entry behind which all writes wait until it is applied.
-    pub(super) barrier: Option<Index>,
+    pub(super) barrier: Index,
     follows_slow_barrier: bool,
     /// When the current rest ends.
     pub(super) rest_end: Option<Time>,
@@ -123,7 +123,7 @@ impl Window {
             portions: VecDeque::new(),
             progress: LogProgress::default(),
             is_transferring: false,
-            barrier: None,
+            barrier: Index::default(),
             follows_slow_barrier: false,
             rest_end: None,
             is_stalled: false,
@@ -137,8 +137,7 @@ impl Window {
         self.portions.clear();
         self.latest_latency = Duration::ZERO;
         (self.in_flight, self.in_headroom) = Default::default();
-        (self.is_stalled, self.rest_end) = (false, None);
-        (self.follows_slow_barrier, self.barrier) = (false, None);
+        (self.is_stalled, self.follows_slow_barrier, self.rest_end) = (false, false, None);
     }
 
     pub(super) const fn is_stalled(&self) -> bool {
@@ -147,11 +146,6 @@ impl Window {
 
     pub(super) fn is_empty(&self) -> bool {
         self.portions.is_empty()
-    }
-
-    /// Below that, the window takes a write of any size.
-    pub(super) fn is_half_full(&self) -> bool {
-        !self.in_flight.is_below(self.capacity(Quota::Window).part(2))
     }
 
     pub(super) const fn in_flight(&self) -> Load {
@@ -297,7 +291,7 @@ impl Window {
         }
         self.latest_latency = now.since(stages.appended_at);
         self.follows_slow_barrier =
-            self.barrier == Some(last_index) && self.latest_latency > SLOW_BARRIER;
+            self.barrier == last_index && self.latest_latency > SLOW_BARRIER;
         let all = backlog.max(final_backlog);
         Some(LatencySample {
             received_at,
@@ -428,7 +422,7 @@ mod tests {
     fn window_narrows_for_one_commit_after_a_slow_barrier() {
         for (barrier_ms, divisor) in [(100, 1), (500, NARROW_DIVISOR)] {
             let (mut window, size) = (Window::new(false), Load { bytes: 100, entries: 1 });
-            window.barrier = Some(Index(1));
+            window.barrier = Index(1);
             let mut now = Time::ZERO;
             for (index, divisor) in [(Index(1), divisor), (Index(3), 1)] {
                 window.on_appended(now, index, size, Load::default(), now);
