@@ -125,7 +125,7 @@ impl Gate {
             (self.caches.tables().any(|table| table.key_count() > 0), "tracked keys"),
             (self.clients.client_memory() > 0, "memory"),
             (self.next_deadline().is_some(), "a timer or a batch"),
-            (!self.registries.probe_tickets.is_empty(), "a ticket"),
+            (!self.registries.tickets.is_empty(), "a ticket"),
             (
                 self.registries.iter().any(|registry| !registry.is_empty()),
                 "a waiter or a subscription",

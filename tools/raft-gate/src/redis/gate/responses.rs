@@ -53,7 +53,7 @@ impl Gate {
                 WorkItem::Batch(batch),
                 Ok(ReplyBody::Answer { answer: response, read_index, log_time, .. }),
             ) => {
-                self.registries.probe_tickets.observe_log_time(log_time);
+                self.registries.tickets.observe_log_time(log_time);
                 self.reply_to_calls(batch, &response, read_index);
             }
             (WorkItem::Logins(logins), Ok(ReplyBody::Answer { answer: response, .. })) => {

@@ -19,9 +19,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_commands::redis::link::{MAX_UPDATE_WEIGHT, WaitTicket, Waiter, WakeCondition};
+use raft_commands::redis::link::{MAX_UPDATE_WEIGHT, Waiter, WakeCondition};
 use raft_commands::redis::{BlockingOptions, ErrorCode, Reply, WaitCondition};
 use raft_model::{Index, Time};
+use raft_state::kv::MapKind;
 
 use super::clients::{Client, ClientState, Clients, ReplyMode};
 use super::environment::Environment;
@@ -117,12 +118,17 @@ impl BlockingContext<'_> {
         let args = &mut job.call.commands[0];
         // The leader may have rewritten the command for the next attempt, as for the `$` of `XREAD`.
         *args = copy_args(if wait.retry_command.is_empty() { args } else { &wait.retry_command });
-        let group = BlockingOptions::parse(args).and_then(|options| options.group);
+        let group = match wait.kind {
+            MapKind::Stream => BlockingOptions::parse(args).and_then(|options| options.group),
+            _ => None,
+        };
         let condition = WakeCondition::for_command(wait.kind, group.is_some());
         let ticket = match (client.waiter(), position) {
             (Some(waiter), _) => waiter.ticket,
-            (None, AttemptPosition::Logged(index, call)) => WaitTicket(index, call),
-            (None, AttemptPosition::Probe(index)) => self.registries.probe_tickets.issue(index),
+            (None, AttemptPosition::Logged(index, call)) => {
+                self.registries.tickets.issue_for_call(index, call)
+            }
+            (None, AttemptPosition::Probe(index)) => self.registries.tickets.issue_for_probe(index),
         };
         // The first entry that may hold a write which the attempt hasn't seen.
         let attempt_index = match position {
@@ -264,7 +270,7 @@ impl BlockingContext<'_> {
         let Some(blocked) = client.blocked.take() else { return };
         if let Some(Waiter { ticket, .. }) = blocked.waiter {
             self.registries[client.user].remove_waiter(ticket);
-            self.registries.probe_tickets.release(ticket);
+            self.registries.tickets.release(ticket);
         }
         self.clients.set_timer(slot, None);
     }

@@ -27,7 +27,7 @@ use raft_model::Index;
 use raft_wire::Consistency;
 
 use self::consumers::{Activation, ConsumerQueues};
-use self::tickets::ProbeTickets;
+use self::tickets::Tickets;
 use super::types::ClientId;
 use super::users::{PerUser, UserId};
 
@@ -42,7 +42,7 @@ pub(crate) struct Registries {
     /// The Sentinel clients that have subscribed to a pattern, and weren't prompted yet to ask for
     /// the master.
     new_pattern_subscribers: BTreeSet<ClientId>,
-    pub(crate) probe_tickets: ProbeTickets,
+    pub(crate) tickets: Tickets,
 }
 
 #[derive(Debug, Default)]

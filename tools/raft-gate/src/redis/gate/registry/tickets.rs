@@ -1,4 +1,4 @@
-//! Tickets for clients that a probe has blocked.
+//! Issues the tickets of blocked clients.
 //!
 //! The leader serves the clients of all gates in ticket order. A logged attempt's ticket is its
 //! entry's index and its position there. A probe has only a read index, which stays the same while
@@ -18,19 +18,25 @@ const TICK_NANOS: u64 = 50_000;
 const FIRST_POSITION: u32 = 1 << 16;
 
 #[derive(Debug, Default)]
-pub(crate) struct ProbeTickets {
+pub(crate) struct Tickets {
     /// The log time of the latest read, in ticks. Each ticket also adds one.
     next_tick: u64,
-    /// A ticket identifies its waiter, so it must be unique even after the positions wrap around.
+    /// A ticket identifies its waiter, so it must be unique even after the positions wrap around, or
+    /// after a recovery has shortened the log.
     in_use: BTreeSet<WaitTicket>,
 }
 
-impl ProbeTickets {
+impl Tickets {
     pub(crate) fn observe_log_time(&mut self, time: LogTime) {
         self.next_tick = self.next_tick.max(time.0 / TICK_NANOS);
     }
 
-    pub(crate) fn issue(&mut self, read_index: Index) -> WaitTicket {
+    pub(crate) fn issue_for_call(&mut self, index: Index, position: u32) -> WaitTicket {
+        let ticket = WaitTicket(index, position);
+        if self.in_use.insert(ticket) { ticket } else { self.issue_for_probe(index) }
+    }
+
+    pub(crate) fn issue_for_probe(&mut self, read_index: Index) -> WaitTicket {
         loop {
             let offset = self.next_tick % u64::from(u32::MAX - FIRST_POSITION);
             self.next_tick += 1;
@@ -56,11 +62,11 @@ mod tests {
 
     #[test]
     fn ticket_in_use_is_skipped_after_wraparound() {
-        let mut tickets = ProbeTickets::default();
+        let mut tickets = Tickets::default();
         let period = u64::from(u32::MAX - FIRST_POSITION) * TICK_NANOS;
         let mut issue_at = |time| {
             tickets.observe_log_time(LogTime(time));
-            tickets.issue(Index(7))
+            tickets.issue_for_probe(Index(7))
         };
         assert_eq!(issue_at(period), WaitTicket(Index(7), FIRST_POSITION));
         assert_eq!(issue_at(2 * period - 1), WaitTicket(Index(7), u32::MAX - 1));

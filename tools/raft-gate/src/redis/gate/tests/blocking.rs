@@ -323,3 +323,22 @@ fn queued_attempt_of_closed_connection_does_not_wait_for_a_leader() {
     harness.gate.on_writes_delayed(harness.now.time);
     harness.assert_replies(client, ":1 *-1");
 }
+
+#[test]
+fn clients_that_block_at_the_same_index_before_and_after_a_recovery_are_both_served() {
+    // The write puts each first attempt into the log.
+    let commands = encode_pipeline("SET other 1; BLPOP k 0");
+    let (mut harness, pusher) = Harness::with_client();
+    let waiters = [(); 2].map(|()| {
+        harness.node = Harness::new().node;
+        let client = harness.connect();
+        harness.feed(client, &commands);
+        harness.assert_replies(client, "+OK");
+        client
+    });
+    let tickets = harness.open_link();
+    check_replies(&mut harness, pusher, &[("RPUSH k a b", ":2")]);
+    harness.notify(tickets.into_iter().map(LinkNotification::Wake));
+    harness.assert_replies(waiters[0], "*2 $1 k $1 a");
+    harness.assert_replies(waiters[1], "*2 $1 k $1 b");
+}

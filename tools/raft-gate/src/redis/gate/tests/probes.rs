@@ -61,7 +61,7 @@ fn idle_blocking_commands_write_nothing() {
             harness.assert_timeout(client);
             harness.gate.disconnect(client.slot);
         }
-        assert!(harness.gate.registries.probe_tickets.is_empty());
+        assert!(harness.gate.registries.tickets.is_empty());
     }
 }
 
