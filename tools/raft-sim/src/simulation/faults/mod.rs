@@ -19,8 +19,8 @@ pub(crate) mod upgrades;
 use std::time::Duration;
 
 use super::event_queue::SimEvent;
-use super::host::HostState;
 use super::host::process::CrashKind;
+use super::host::{HostState, StopProgress};
 use super::random::Random;
 use super::report::recorder;
 use super::{Fault, Scenario, Simulation, SimulationPhase};
@@ -428,17 +428,10 @@ impl Simulation {
 
     pub(super) fn request_shutdown(&mut self, host_id: usize) {
         let host = &mut self.hosts[host_id];
-        let Some(server) = host.server.as_mut().filter(|_| host.state == HostState::Running) else {
-            return;
-        };
-        if server.shutdown_elapsed().is_some() {
-            return;
-        }
-        let result = server.start_shutdown();
-        self.log_event(Some(host_id), || "is asked to stop".to_owned());
-        match result {
-            Ok(()) => self.schedule_iteration(host_id, self.now),
-            Err(exit) => self.on_exit(host_id, &exit),
+        if host.state == HostState::Running && host.process.stop == StopProgress::NotRequested {
+            host.process.stop = StopProgress::SignalPending;
+            self.log_event(Some(host_id), || "is asked to stop".to_owned());
+            self.schedule_iteration(host_id, self.now);
         }
     }
 }

@@ -8,8 +8,8 @@ use std::mem;
 
 use raft_server::ExitReason;
 
-use super::HostState;
 use super::process::CrashKind;
+use super::{HostState, StopProgress};
 use crate::simulation::event_queue::SimEvent;
 use crate::simulation::network::SocketOwner;
 use crate::simulation::random::Random;
@@ -31,12 +31,13 @@ impl Simulation {
         if matches!(exit, ExitReason::Clean) {
             self.record_clean_stop(host_id);
         }
+        let is_expected = self.is_expected_exit(host_id, exit);
         self.drop_process(
             host_id,
             if needs_power_cycle { CrashKind::PowerLoss } else { CrashKind::ProcessKill },
             at,
         );
-        if !self.is_expected_exit(host_id, exit) {
+        if !is_expected {
             let message = format!("node {} exited with code {}: {exit}", host_id + 1, exit.code());
             return self.report_violation_even_if_forked(message);
         }
@@ -101,10 +102,13 @@ impl Simulation {
                     || may_be_damaged
             }
             ExitReason::DiskStalled(_) => self.scenario.has_fault(Fault::SlowDisks),
-            // An interruption stalls the leader's disk too.
-            ExitReason::ShutdownTimedOut => [Fault::SlowDisks, Fault::Interruptions, Fault::Pauses]
-                .into_iter()
-                .any(|fault| self.scenario.has_fault(fault)),
+            ExitReason::ShutdownTimedOut => {
+                let host = &self.hosts[host_id];
+                // An interruption stalls the leader's disk too.
+                self.scenario.has_fault(Fault::SlowDisks)
+                    || self.scenario.has_fault(Fault::Interruptions)
+                    || matches!(host.process.stop, StopProgress::StartedAt(at) if at < host.paused_until)
+            }
             _ => false,
         }
     }

@@ -92,6 +92,16 @@ pub(crate) struct SimHost {
     pub(crate) misdirected_writes: usize,
 }
 
+/// How far a process has come with a graceful shutdown.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum StopProgress {
+    #[default]
+    NotRequested,
+    /// As in the real event loop, the next iteration handles the signal after it has read the clock.
+    SignalPending,
+    StartedAt(u64),
+}
+
 /// The state that is discarded, along with the server, when a process dies.
 #[derive(Default)]
 pub(crate) struct ProcessState {
@@ -102,6 +112,7 @@ pub(crate) struct ProcessState {
     pub(crate) is_mid_iteration: bool,
     pub(crate) ready_connections: Vec<(usize, Readiness)>,
     pub(crate) has_pending_accept: bool,
+    pub(crate) stop: StopProgress,
     /// The results of background threads that the next iteration handles.
     pub(crate) reports: Vec<WorkerReport>,
     /// The next reports of the log thread, the file thread and the lineage thread.

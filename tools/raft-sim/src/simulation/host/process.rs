@@ -25,7 +25,7 @@ use raft_storage::{
 
 use super::clock::SimClock;
 use super::sim_io::SimIo;
-use super::{HostState, SimHost};
+use super::{HostState, SimHost, StopProgress};
 use crate::simulation::event_queue::SimEvent;
 use crate::simulation::faults::auto_joins::AutoJoinMode;
 use crate::simulation::invariants::CheckError;
@@ -239,6 +239,12 @@ impl Simulation {
         let was_paused = mem::take(&mut host.process.is_mid_iteration);
         if !was_paused {
             server.start_iteration(host.process.poll_timeout);
+            if host.process.stop == StopProgress::SignalPending {
+                host.process.stop = StopProgress::StartedAt(now);
+                if let Err(exit) = server.start_shutdown() {
+                    return self.on_exit(host_id, &exit);
+                }
+            }
             if let Some(pause) = self.choose_mid_iteration_pause() {
                 let host = &mut self.hosts[host_id];
                 host.process.is_mid_iteration = true;
