@@ -151,16 +151,22 @@ impl MutantHarness {
         {
             return Ok(MutantResult::KilledInScope { scope, violation });
         }
+        if let Some(seed) = mutant.seed
+            && let Some(violation) = self.try_seed(mutant, seed)?
+        {
+            return Ok(MutantResult::Killed { seed, seeds_tried: 1, violation });
+        }
         self.search(mutant, &search_order(mutant.seed, limits.max_seeds), limits.jobs)
     }
 
-    /// Finds the first of `seeds` that kills the mutant.
+    /// Finds the first of `seeds` that kills the mutant, after its recorded seed has failed to.
     fn search(
         &self,
         mutant: &Mutant,
         seeds: &[u64],
         jobs: u16,
     ) -> Result<MutantResult, MutantError> {
+        let tried_count = u64::from(mutant.seed.is_some());
         let next = AtomicUsize::new(0);
         let work = || loop {
             let position = next.fetch_add(1, Ordering::Relaxed);
@@ -175,9 +181,9 @@ impl MutantHarness {
             outcomes.flatten().min_by_key(|(position, _)| *position)
         });
         let Some((position, violation)) = first else {
-            return Ok(MutantResult::Survived { seeds_tried: seeds.len() as u64 });
+            return Ok(MutantResult::Survived { seeds_tried: tried_count + seeds.len() as u64 });
         };
-        let (seed, seeds_tried) = (seeds[position], position as u64 + 1);
+        let (seed, seeds_tried) = (seeds[position], tried_count + position as u64 + 1);
         Ok(MutantResult::Killed { seed, seeds_tried, violation: violation? })
     }
 

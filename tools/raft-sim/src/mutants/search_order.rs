@@ -11,14 +11,14 @@ use clap::ValueEnum;
 
 use crate::simulation::{Fault, Scenario, ScenarioOverrides};
 
-/// Returns the `recorded` seed, and then the others below `count`: in turn the most similar one, and
-/// the lowest.
+/// Returns the seeds below `count`, except the `recorded` one: in turn the lowest, and the one that is
+/// most similar to it.
 pub(super) fn search_order(recorded: Option<u64>, count: u64) -> Vec<u64> {
     let Some(recorded) = recorded else { return (0..count).collect() };
     let model = traits(recorded);
     let compare = |seed| Vec::from_iter(traits(seed).iter().zip(&model).map(|(a, b)| a == b));
-    let others = (0..count).filter(|seed| *seed != recorded);
-    let mut others = Vec::from_iter(others.map(|seed| (seed, compare(seed))));
+    let lowest = (0..count).filter(|seed| *seed != recorded);
+    let mut others = Vec::from_iter(lowest.clone().map(|seed| (seed, compare(seed))));
     // A trait that few seeds share weighs more.
     let weights = Vec::from_iter((0..model.len()).map(|position| {
         let sharing = others.iter().filter(|(_, is_shared)| is_shared[position]).count();
@@ -28,10 +28,9 @@ pub(super) fn search_order(recorded: Option<u64>, count: u64) -> Vec<u64> {
         let shared = weights.iter().zip(is_shared).filter(|(_, is_shared)| **is_shared);
         Reverse(shared.map(|(weight, _)| weight).sum::<usize>())
     });
-    let similar = [recorded].into_iter().chain(others.into_iter().map(|(seed, _)| seed));
-    let lowest = (0..count).chain([recorded]);
+    let similar = others.into_iter().map(|(seed, _)| seed);
     let mut seen = BTreeSet::new();
-    similar.zip(lowest).flat_map(<[u64; 2]>::from).filter(|seed| seen.insert(*seed)).collect()
+    lowest.zip(similar).flat_map(<[u64; 2]>::from).filter(|seed| seen.insert(*seed)).collect()
 }
 
 fn traits(seed: u64) -> Vec<bool> {
@@ -52,7 +51,7 @@ mod tests {
         };
         let similar = Vec::from_iter((0..1000).filter(has_archives));
         let mut order = search_order(Some(similar[3]), 1000);
-        assert_eq!(order[0], similar[3]);
+        order.insert(0, similar[3]);
         let early = &order[..2 * similar.len()];
         assert!(similar.iter().all(|seed| early.contains(seed)));
         assert!((0..similar.len() as u64).all(|seed| early.contains(&seed)));
