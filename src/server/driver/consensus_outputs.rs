@@ -16,7 +16,8 @@ use super::log::{DiskRead, ReadRequester, ReadSource, ReplicateRequest};
 impl Driver {
     /// Processes all pending outputs of the core, and then handles any leadership change.
     pub(super) fn process_consensus_outputs(&mut self) {
-        self.flow.gather_writes(&mut self.consensus, &self.replica);
+        self.flow
+            .gather_writes(&mut self.consensus, &self.replica, || self.execution.queued_writes());
         while let Some(output) = self.consensus.poll_raft() {
             self.process_output(output);
         }

@@ -203,10 +203,16 @@ impl FlowControl {
     }
 
     /// Decides whether the newest writes wait for others, to form a commit group with them.
+    /// `admitted` is as for [`FlowControl::room`].
     #[inline]
-    pub(crate) fn gather_writes(&mut self, consensus: &mut RaftHandle, replica: &Replica) {
+    pub(crate) fn gather_writes(
+        &mut self,
+        consensus: &mut RaftHandle,
+        replica: &Replica,
+        admitted: impl FnOnce() -> Load,
+    ) {
         let is_full = self.queue.len() > 0
-            && !self.room(Quota::Window, Load::default(), false).takes(Load::default(), usize::MAX);
+            && !self.room(Quota::Window, admitted(), false).takes(Load::default(), usize::MAX);
         self.groups.gather(consensus, replica.applied_index(), is_full);
     }
 
