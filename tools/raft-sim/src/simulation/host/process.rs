@@ -292,6 +292,9 @@ impl Simulation {
         if was_paused {
             self.check_lease_after_pause(host_id);
         }
+        if self.hosts[host_id].process.stop == StopProgress::SignalPending {
+            self.schedule_iteration(host_id, now);
+        }
         let host = &mut self.hosts[host_id];
         let Some(server) = host.server.as_mut() else { return };
         host.process.poll_timeout = server.poll_timeout();
