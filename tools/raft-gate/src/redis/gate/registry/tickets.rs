@@ -31,6 +31,7 @@ impl Tickets {
         self.next_tick = self.next_tick.max(time.0 / TICK_NANOS);
     }
 
+    /// A call whose ticket is still in use from before a recovery sorts like a probe.
     pub(crate) fn issue_for_call(&mut self, index: Index, position: u32) -> WaitTicket {
         let ticket = WaitTicket(index, position);
         if self.in_use.insert(ticket) { ticket } else { self.issue_for_probe(index) }
