@@ -146,7 +146,7 @@ impl WatchFeed {
     async fn open_connection(
         &mut self,
         route: &Route,
-        deadline: Instant,
+        mut deadline: Instant,
     ) -> Result<Connection<AsyncSocket>, ConnectError> {
         let address = route.address.clone();
         // Resolving a host name blocks.
@@ -154,12 +154,15 @@ impl WatchFeed {
         let (socket, peer_ip) = AsyncSocket::new(stream.map_err(io::Error::other)??)?;
         let mut connection =
             Connection::with_recipient(&self.link.handshake, route.recipient, socket, peer_ip)?;
-        let accepted = exchange(&mut connection, deadline, |connection| {
+        let poll_accepted = |connection: &mut Connection<_>| {
             // This processes the handshake reply. No request was sent, so there is no other reply.
             ReplyReader::until_blocked().read(connection)?;
             Ok(connection.is_accepted().then_some(()))
-        });
-        accepted.await?.ok_or_else(|| connection.time_out_opening(&mut self.link.finder))?;
+        };
+        while exchange(&mut connection, deadline, poll_accepted).await?.is_none() {
+            let clock = self.client.inner.clock;
+            deadline = clock.instant_at(self.link.time_out_opening(clock.now(), &mut connection)?);
+        }
         Ok(connection)
     }
 

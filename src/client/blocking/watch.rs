@@ -191,7 +191,7 @@ impl Watch {
     }
 
     /// Waits for the next changes. Returns `None` if there are none within `max_wait`. While the
-    /// watch looks for another node this may take longer, usually a second.
+    /// watch looks for another node this may take longer: usually a second, and up to five with TLS.
     ///
     /// # Errors
     ///
@@ -293,19 +293,22 @@ impl Watch {
     fn open_connection(
         &mut self,
         route: &Route,
-        deadline: Instant,
+        mut deadline: Instant,
     ) -> Result<Connection<DeadlineSocket>, ConnectError> {
         let (socket, peer_ip) = DeadlineSocket::dial(&route.address, deadline)?;
         let mut connection =
             Connection::with_recipient(&self.link.handshake, route.recipient, socket, peer_ip)?;
         connection.flush(deadline).map_err(ConnectionError::from)?;
-        let accepted = connection.receive(deadline, |connection| {
+        let poll_accepted = |connection: &mut Connection<_>| {
             // This processes the handshake reply. No request was sent yet, so there is no other
             // reply.
             connection.next_reply()?;
             Ok(connection.is_accepted().then_some(()))
-        })?;
-        accepted.ok_or_else(|| connection.time_out_opening(&mut self.link.finder))?;
+        };
+        while connection.receive(deadline, poll_accepted)?.is_none() {
+            let until = self.link.time_out_opening(self.clock.now(), &mut connection)?;
+            deadline = self.clock.instant_at(until);
+        }
         Ok(connection)
     }
 

@@ -10,6 +10,7 @@ use std::mem::replace;
 use std::net::IpAddr;
 #[cfg(feature = "tls")]
 use std::panic::AssertUnwindSafe;
+use std::time::Duration;
 
 use raft_model::NodeId;
 use raft_model::feature_level::{MIN_FEATURE_LEVEL, UPGRADE_ADVICE};
@@ -25,6 +26,10 @@ use crate::tls;
 
 /// The maximum number of bytes to read before processing the replies in them.
 pub(super) const READ_BUDGET_BYTES: usize = 256 << 10;
+
+/// How much longer a client waits for a node that has done its part of a TLS handshake. A node allows
+/// as long for a whole handshake.
+const HANDSHAKE_GRACE: Duration = Duration::from_secs(2);
 
 /// A [`Channel`] over a socket. It uses TLS if the [`ClientAuth`] in its [`HandshakeOptions`]
 /// enables it.
@@ -45,6 +50,7 @@ pub struct Connection<S> {
     pub(super) node: Option<PeerInfo>,
     /// Whether the node has replied to a request on this connection.
     has_replied: bool,
+    has_had_grace: bool,
 }
 
 #[derive(Debug)]
@@ -93,7 +99,15 @@ impl<S: Read + Write> Connection<S> {
         let is_secure = !stream.is_plain() || address.to_canonical().is_loopback();
         let authentication = auth.build_authentication(is_secure)?;
         let channel = Channel::with_authentication(handshake, recipient, authentication);
-        Ok(Connection { channel, stream, auth, auth_revision, node: None, has_replied: false })
+        Ok(Connection {
+            channel,
+            stream,
+            auth,
+            auth_revision,
+            node: None,
+            has_replied: false,
+            has_had_grace: false,
+        })
     }
 
     /// Whether the next request needs a new connection because the handshake is stale: the
@@ -239,12 +253,26 @@ impl<S: Read + Write> Connection<S> {
         !self.stream.is_plain() && !self.channel.is_handshake_done()
     }
 
-    /// Gives up on a node that has accepted the socket, but hasn't responded in time.
-    pub(super) fn time_out_opening(&self, finder: &mut LeaderFinder) -> ConnectError {
+    /// Handles a node that has accepted the socket, but hasn't responded in time. Returns how much of
+    /// the call's `remaining` time to keep waiting, or gives up.
+    ///
+    /// A node with a long queue reaches a connection when its client is about to give up. Unless that
+    /// client then stays, the node spends its CPU time on handshakes that never finish.
+    pub(super) fn time_out_opening(
+        &mut self,
+        finder: &mut LeaderFinder,
+        remaining: Duration,
+    ) -> Result<Duration, ConnectError> {
         if self.is_handshaking() {
             finder.on_slow_handshake();
         }
-        ConnectError::timed_out()
+        if self.stream.has_verified_node()
+            && !remaining.is_zero()
+            && !replace(&mut self.has_had_grace, true)
+        {
+            return Ok(remaining.min(HANDSHAKE_GRACE));
+        }
+        Err(ConnectError::timed_out())
     }
 
     /// The verified certificate of the node, once the handshake is complete. `None` without TLS.
@@ -334,6 +362,14 @@ impl<S: Read + Write> MaybeTlsStream<S> {
         socket: S,
     ) -> Result<MaybeTlsStream<S>, ClientAuthError> {
         Ok(MaybeTlsStream::Plain(socket))
+    }
+
+    const fn has_verified_node(&self) -> bool {
+        match self {
+            MaybeTlsStream::Plain(_) => false,
+            #[cfg(feature = "tls")]
+            MaybeTlsStream::Tls(stream) => stream.0.peer().is_some(),
+        }
     }
 
     const fn is_plain(&self) -> bool {

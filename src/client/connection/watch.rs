@@ -48,6 +48,16 @@ impl<S: Read + Write> WatchConnection<S> {
         self.handshake.routes().preferred_route(endpoint)
     }
 
+    /// Returns until when to keep waiting for a `connection` whose time to open has run out.
+    pub(crate) fn time_out_opening(
+        &mut self,
+        now: Time,
+        connection: &mut Connection<S>,
+    ) -> Result<Time, ConnectError> {
+        let remaining = self.call.search_deadline().unwrap_or(now).since(now);
+        Ok(now + connection.time_out_opening(&mut self.finder, remaining)?)
+    }
+
     /// Takes a connection whose handshake was accepted, or the failure to get one.
     pub(crate) fn finish_connecting(
         &mut self,

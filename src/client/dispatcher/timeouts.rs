@@ -23,13 +23,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     /// Handles all expired backoffs, attempts and requests.
     pub fn handle_timeout(&mut self, now: Time) {
         match self.state {
-            DispatchState::Connecting { until } if until <= now => {
-                let error = match &self.connection {
-                    Some(connection) => connection.time_out_opening(&mut self.finder),
-                    None => ConnectError::timed_out(),
-                };
-                self.on_connect_failed(&error)
-            }
+            DispatchState::Connecting { until } if until <= now => self.time_out_opening(now),
             DispatchState::Backoff { until } if until <= now => {
                 self.state = DispatchState::Searching
             }
@@ -55,6 +49,16 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             } else {
                 self.give_up(index);
             }
+        }
+    }
+
+    fn time_out_opening(&mut self, now: Time) {
+        let deadline = self.requests.iter().map(|request| request.tracker.send_deadline()).max();
+        let remaining = deadline.unwrap_or(now).since(now);
+        let connection = self.connection.as_mut().ok_or_else(ConnectError::timed_out);
+        match connection.and_then(|it| it.time_out_opening(&mut self.finder, remaining)) {
+            Ok(grace) => self.state = DispatchState::Connecting { until: now + grace },
+            Err(error) => self.on_connect_failed(&error),
         }
     }
 

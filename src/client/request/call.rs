@@ -169,6 +169,10 @@ impl Call {
         self.tracker.request.write_request(channel, id, timeout);
     }
 
+    pub(crate) fn send_deadline(&self) -> Time {
+        self.tracker.send_deadline()
+    }
+
     /// Decides whether to try the next node, back off, or give up.
     fn next_action(
         &mut self,

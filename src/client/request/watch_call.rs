@@ -168,6 +168,12 @@ impl WatchCall {
         matches!(self.state, WatchState::Listening { .. })
     }
 
+    /// When the search for a node ends, if one is under way.
+    pub(crate) fn search_deadline(&self) -> Option<Time> {
+        let WatchState::Searching(call) = &self.state else { return None };
+        Some(call.send_deadline())
+    }
+
     /// Starts the search for a node to serve the watch. Call this initially, and to resume after an
     /// error.
     pub fn begin(&mut self, finder: &mut LeaderFinder, now: Time) -> WatchAction {

@@ -2,28 +2,33 @@
 //! connection.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
+use std::os::unix::net::UnixStream;
 use std::panic::{RefUnwindSafe, UnwindSafe};
-use std::time::SystemTime;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
+use std::time::{Duration, SystemTime};
 
-use raft_model::{NodeId, StartNumber, Time};
+use bytes::Bytes;
+use raft_model::{Index, NodeId, StartNumber, Time};
 use raft_ops::config::{TlsConfig, TlsMode};
 use raft_state::kv::KeyRange;
-use raft_wire::{Authentication, HelloRejection};
+use raft_wire::{Authentication, HelloRejection, ReplyBody};
 use tempfile::TempDir;
 
 use super::certificates::{CertifiedKeyPem, DAY, TestCa, write_private_file};
-use super::fake::FakeNode;
+use super::fake::{AcceptedStream, FakeNode, Reaction};
 use super::support::{
-    FakeNodeExt, LONG_TIMEOUT, PUT_RESPONSE, endpoint, rejection_reason, reply_to_write,
+    FakeNodeExt, LONG_TIMEOUT, PUT_RESPONSE, at_ms, endpoint, rejection_reason, reply_to_write,
 };
 use crate::connection::watch::WatchConnection;
 use crate::routing::leader_finder::CONNECT_TIMEOUT;
 use crate::rules::{Connection, HandshakeOptions};
 use crate::tls::{Credentials, TlsFiles, TlsStream};
 use crate::{
-    Client, ClientAuth, ClientAuthFiles, ClientError, ConnectError, Lock, Options, Pipeline,
-    RejectionReason, Watch, WatchCall, survey_with,
+    Client, ClientAuth, ClientAuthFiles, ClientError, ClientRequest, ConnectError, Dispatcher,
+    Lock, Options, Pipeline, RejectionReason, Watch, WatchCall, survey_with,
 };
 
 /// Writes a CA certificate and, optionally, a leaf certificate to a temporary directory.
@@ -148,10 +153,87 @@ fn watch_waits_longer_after_a_slow_handshake_but_not_after_a_silent_host() {
     assert_eq!(link.finder.next_connect_timeout(), CONNECT_TIMEOUT);
 
     let address = IpAddr::from([192, 0, 2, 1]);
-    let connection =
+    let mut connection =
         Connection::with_recipient(&link.handshake, route.recipient, io::empty(), address).unwrap();
-    connection.time_out_opening(&mut link.finder);
+    assert!(link.time_out_opening(Time::ZERO, &mut connection).is_err());
     assert!(link.finder.next_connect_timeout() > CONNECT_TIMEOUT);
+}
+
+/// Returns a client's setup and socket, and a node that never gets beyond its TLS handshake.
+fn stalling_node(timeout: Duration) -> (crate::ClientSetup, UnixStream, TlsStream<UnixStream>) {
+    let authority = TestCa::new("CA");
+    let auth = ClientAuth::new().tls(load_credentials(&authority, None));
+    let certificate = authority.issue("node-1.raft.raft.internal", 1);
+    let session = load_credentials(&authority, Some(&certificate)).accept();
+    let (socket, node_socket) = UnixStream::pair().unwrap();
+    [&socket, &node_socket].iter().for_each(|socket| socket.set_nonblocking(true).unwrap());
+    let options = Options { timeout, ..Options::new(vec![endpoint(1)]) };
+    (options.with_auth(&auth), socket, TlsStream::new(session, node_socket))
+}
+
+/// A call's timeout, and when it gives up on a node that has stalled after its TLS handshake.
+const GRACE_CASES_MS: [(u64, u64); 2] = [(9000, 3000), (1500, 1500)];
+
+#[test]
+fn request_waits_once_more_for_a_node_that_has_done_its_part_of_the_handshake() {
+    for (timeout_ms, end_ms) in GRACE_CASES_MS {
+        let timeout = Duration::from_millis(timeout_ms);
+        let (setup, socket, mut node) = stalling_node(timeout);
+        let mut dispatcher = Dispatcher::new(setup.options.clone(), setup.handshake_options(), 0);
+        dispatcher.submit(ClientRequest::ping(), (), Time::ZERO, timeout);
+        assert_eq!(dispatcher.send(Time::ZERO).unwrap().deadline, at_ms(1000));
+        dispatcher.on_dialed(Ok((socket, Ipv4Addr::LOCALHOST.into())));
+        while node.complete_handshake().is_err() {
+            dispatcher.send(Time::ZERO);
+            dispatcher.read();
+        }
+        for (now_ms, is_connecting) in [(1000, true), (end_ms - 1, true), (end_ms, false)] {
+            dispatcher.handle_timeout(at_ms(now_ms));
+            assert_eq!(dispatcher.is_connecting(), is_connecting, "at {now_ms} ms");
+        }
+    }
+}
+
+#[test]
+fn watch_waits_once_more_for_a_node_that_has_done_its_part_of_the_handshake() {
+    for (timeout_ms, end_ms) in GRACE_CASES_MS {
+        let (setup, socket, mut node) = stalling_node(Duration::from_millis(timeout_ms));
+        let call = WatchCall::new(setup.options.clone(), KeyRange::all(), None);
+        let mut link = WatchConnection::new(&setup, call, 1);
+        link.begin(Time::ZERO);
+        let address = Ipv4Addr::LOCALHOST.into();
+        let mut connection = Connection::new(&link.handshake, None, socket, address).unwrap();
+        while node.complete_handshake().is_err() {
+            connection.write().unwrap();
+            connection.read(1 << 16).unwrap();
+        }
+        assert_eq!(link.time_out_opening(at_ms(1000), &mut connection).unwrap(), at_ms(end_ms));
+        assert!(link.time_out_opening(at_ms(end_ms), &mut connection).is_err());
+    }
+}
+
+#[test]
+fn watch_connects_to_a_node_that_is_slow_after_its_tls_handshake() {
+    let authority = TestCa::new("CA");
+    let certificate = authority.issue("node-1.raft.raft.internal", 1);
+    let credentials = load_credentials(&authority, Some(&certificate));
+    let handshake_count = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&handshake_count);
+    let accept = move |socket| -> Box<dyn AcceptedStream> {
+        let mut stream = TlsStream::new(credentials.accept(), socket);
+        if stream.complete_handshake().is_ok() {
+            counter.fetch_add(1, Ordering::Relaxed);
+            thread::sleep(CONNECT_TIMEOUT); // is the work of a slow machine
+        }
+        Box::new(stream)
+    };
+    let node = FakeNode::start_with_acceptor(0, None, accept, |_| {
+        Reaction::Reply(ReplyBody::Events { through: Index(5), events: Bytes::new() })
+    });
+    let auth = ClientAuth::new().tls(load_credentials(&authority, None));
+    let setup = node.options(LONG_TIMEOUT).with_auth(&auth);
+    Watch::open_with(setup, KeyRange::all(), Some(Index(6))).unwrap();
+    assert_eq!(handshake_count.load(Ordering::Relaxed), 1);
 }
 
 #[test]

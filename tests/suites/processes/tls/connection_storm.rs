@@ -161,8 +161,9 @@ async fn thousands_of_clients_return_after_a_failover() {
     write_with_each(&clients).await;
 }
 
-/// A node needs many seconds for the handshakes in its queue, but clients first wait only one.
-#[tokio::test]
+/// A node needs many seconds for the handshakes in its queue, but clients first wait only one. Their
+/// key exchanges can take more than one CPU.
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs idle CPUs and --full"]
 async fn clients_with_default_timeouts_get_into_nodes_with_little_cpu_time() {
     let mut cluster = start_cluster_for_many_clients();
