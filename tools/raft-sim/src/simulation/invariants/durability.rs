@@ -23,6 +23,10 @@ impl Simulation {
                 ObservedEvent::MessageSent { to, term, claim } => {
                     self.check_claim(host_id, *to, *term, *claim)?
                 }
+                // The follower only closes the connection, which no other check would notice.
+                ObservedEvent::GapSent { prev, first } => {
+                    return Err(format!("sent entry {first} as the successor of entry {prev}"));
+                }
                 ObservedEvent::ResponseSent(response) => self.check_response(*response)?,
                 _ => {}
             }

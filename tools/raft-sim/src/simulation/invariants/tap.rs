@@ -34,6 +34,8 @@ pub(crate) enum ObservedEvent {
     PeerAdmitted,
     /// The node sent a message in this term to the node with the zero-based index `to`.
     MessageSent { to: usize, term: Term, claim: DurabilityClaim },
+    /// The node sent entries from `first` on, and said that they follow another entry than they do.
+    GapSent { prev: Index, first: Index },
     /// The node responded to a client.
     ResponseSent(ObservedResponse),
     /// The node started receiving a snapshot.
@@ -184,12 +186,12 @@ impl WireTap {
             Some(FrameKind::HeartbeatReply) => 40,
             Some(FrameKind::VoteReply) => 9,
             Some(FrameKind::PieceReply) => 49,
+            Some(FrameKind::Append) => 52,
             // These frames are needed only for the term at their start.
             Some(
                 FrameKind::PreVote
                 | FrameKind::PreVoteReply
                 | FrameKind::Vote
-                | FrameKind::Append
                 | FrameKind::TimeoutNow
                 | FrameKind::Piece
                 | FrameKind::ReadIndex
@@ -257,6 +259,13 @@ impl WireTap {
                 recorder::record_event(ObservedEvent::ResponseSent(response));
             }
             TapDirection::ToNode(to) => {
+                if self.frame_kind() == Some(FrameKind::Append) && body.len() == 52 {
+                    // The index of the preceding entry, and the one in the first entry's header.
+                    let (prev, first) = (Index(u64_at(16)), Index(u64_at(44)));
+                    if first != prev.next() {
+                        recorder::record_event(ObservedEvent::GapSent { prev, first });
+                    }
+                }
                 // Each body starts with the 8-byte term. In a vote or append reply, the result byte
                 // follows.
                 let claim = match self.frame_kind() {
@@ -306,7 +315,10 @@ mod tests {
     use std::time::Duration;
 
     use bytes::{Bytes, BytesMut};
-    use raft_model::{AppendEntriesReply, LogTime, MessageBody, Round};
+    use raft_model::{
+        AppendEntries, AppendEntriesReply, BatchBuilder, EntryHeader, EntryKind, LogTime,
+        MessageBody, Round,
+    };
     use raft_wire::{encode_goodbye, encode_message, encode_write_reply};
 
     use super::*;
@@ -380,6 +392,22 @@ mod tests {
             TapDirection::ToNode(1),
             &[match_event, sent],
         );
+    }
+
+    #[test]
+    fn entries_that_do_not_follow_their_predecessor_are_observed() {
+        let (mut stream, term, first) = (dummy_hello(), Term(2), Index(8));
+        let (id, mut builder) = (LogId::new(term, first), BatchBuilder::default());
+        builder.push(EntryHeader { kind: EntryKind::NOOP, id, time: LogTime(0) }, b"");
+        let batch = builder.take().unwrap();
+        for prev in [7, 5].map(|index| LogId::new(term, Index(index))) {
+            let append = AppendEntries { prev, commit: Index(1), batch: Some(batch.clone()) };
+            encode_message(term, &MessageBody::Append(append), &mut stream);
+            stream.extend_from_slice(&batch.bytes());
+        }
+        let sent = ObservedEvent::MessageSent { to: 1, term, claim: DurabilityClaim::TermOnly };
+        let expected = [sent.clone(), ObservedEvent::GapSent { prev: Index(5), first }, sent];
+        assert_events_for_all_chunk_sizes(&stream.freeze(), TapDirection::ToNode(1), &expected);
     }
 
     #[test]
