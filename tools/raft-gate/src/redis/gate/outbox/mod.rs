@@ -148,7 +148,7 @@ impl Outboxes {
         let slowest = outbox.writes.iter().filter_map(|batch| batch.slow_call_time).max();
         let rank_if_ready = |(index, batch): (usize, &Batch)| {
             let (in_flight, remaining) = (in_flight(batch)?, batch.deadline.since(now));
-            if (batch.weight() != BatchWeight::Light && remaining < env.min_useful_time())
+            if (batch.weight() != BatchWeight::Light && remaining < env.min_heavy_write_time())
                 || batch
                     .slow_call_time
                     .and(slowest)

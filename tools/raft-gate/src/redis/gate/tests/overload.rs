@@ -40,7 +40,7 @@ fn batch_with_little_time_left_goes_last_or_stays_unsent() {
     let timeout = harness.gate.env.timeout();
     let (early, late) = (harness.connect(), harness.connect());
     harness.feed(early, &large_set("a"));
-    harness.advance_time(timeout * 3 / 4);
+    harness.advance_time(timeout * 3 / 5);
     harness.feed(late, &[large_set("b"), encode_pipeline("INCR n")].concat());
     assert_eq!(poll(&mut harness, Some(0)), Some((2, true)));
     harness.advance_time(timeout / 5);
