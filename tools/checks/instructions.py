@@ -18,7 +18,9 @@ from instruction_counts import count, find_emulator
 from processes import ROOT, TARGET, absolute, interrupt_on_sigterm, run
 
 # The highest ratio for each load. Batches depend on timing, so equal builds differ by up to 1.3 %.
-MAX_RATIOS = {"put": 1.03, "set": 1.03, "hset": 1.03, "script": 1.03, "job": 1.03}
+# Unlike 0.13, the leader checks direct writes for comparisons with a collection and for reused
+# sequence numbers, and copies large appends itself instead of in the kernel.
+MAX_RATIOS = {"put": 1.06, "set": 1.06, "hset": 1.03, "script": 1.03, "job": 1.03}
 
 DIRECTORY = TARGET / "instructions"
 # It has the commit of each release, the newest last.
