@@ -101,15 +101,10 @@ impl Environment {
         self.settings.timeout
     }
 
-    /// With less time left, a script or a large read would probably time out.
+    /// With less time left, a script or a large write would probably time out with an unknown
+    /// outcome, whereas an unsent one is certain to have no effect.
     pub(crate) fn min_useful_time(&self) -> Duration {
         self.timeout() / 8
-    }
-
-    /// An overloaded leader may take 650 ms for a large or slow write, which is nearly this part of
-    /// the default timeout. A late write has an unknown outcome, whereas an unsent one has no effect.
-    pub(crate) fn min_heavy_write_time(&self) -> Duration {
-        self.timeout() / 4
     }
 
     pub(crate) const fn parameters(&self) -> ConfigParameters {

@@ -148,7 +148,13 @@ impl Outboxes {
         let slowest = outbox.writes.iter().filter_map(|batch| batch.slow_call_time).max();
         let rank_if_ready = |(index, batch): (usize, &Batch)| {
             let (in_flight, remaining) = (in_flight(batch)?, batch.deadline.since(now));
-            if (batch.weight() != BatchWeight::Light && remaining < env.min_heavy_write_time())
+            let min_time = match batch.weight() {
+                BatchWeight::Light => Duration::ZERO,
+                // An overloaded leader may take 650 ms, which is nearly a quarter of the default timeout.
+                BatchWeight::Bulk if in_flight > 0 => 2 * env.min_useful_time(),
+                _ => env.min_useful_time(),
+            };
+            if remaining < min_time
                 || batch
                     .slow_call_time
                     .and(slowest)

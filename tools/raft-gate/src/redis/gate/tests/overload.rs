@@ -40,11 +40,20 @@ fn batch_with_little_time_left_goes_last_or_stays_unsent() {
     let timeout = harness.gate.env.timeout();
     let (early, late) = (harness.connect(), harness.connect());
     harness.feed(early, &large_set("a"));
-    harness.advance_time(timeout * 3 / 5);
+    harness.advance_time(timeout * 3 / 4);
     harness.feed(late, &[large_set("b"), encode_pipeline("INCR n")].concat());
     assert_eq!(poll(&mut harness, Some(0)), Some((2, true)));
     harness.advance_time(timeout / 5);
     assert_eq!(poll(&mut harness, Some(0)), None);
+}
+
+#[test]
+fn late_large_batch_is_sent_only_while_no_other_is_in_flight() {
+    let (mut harness, client) = Harness::with_client();
+    harness.feed(client, &large_set("a"));
+    harness.advance_time(harness.gate.env.timeout() * 4 / 5);
+    assert_eq!(poll(&mut harness, Some(1)), None);
+    assert_eq!(poll(&mut harness, Some(0)), Some((1, true)));
 }
 
 #[test]
