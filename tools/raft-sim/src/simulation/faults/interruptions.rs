@@ -1,6 +1,6 @@
 //! Crashes at moments that random crashes rarely hit, so that the next start finds the files in a
 //! rare state. With `Interruptions`, they closely follow a truncation or reset of the log. With
-//! `PowerCuts`, they tear a write, or interrupt the start of a segment.
+//! `PowerCuts`, they tear a write.
 
 use raft_storage::{FileReport, LogWork, StorageError};
 
@@ -55,19 +55,6 @@ impl Simulation {
             && Random::stream(self.now, "torn writes").permille(100)
         {
             let at = finished_at.saturating_sub(NANOS_BEFORE_SYNC_ENDS).max(self.now);
-            self.schedule_kill(host_id, at, CrashKind::PowerLoss);
-        }
-    }
-
-    /// Called for log work that starts a segment without a spare, so perhaps in a file that was only
-    /// just retired. In some simulations, the power then often fails before that file has its new name.
-    pub(crate) fn maybe_interrupt_rotation(&mut self, host_id: usize) {
-        let mut rng = Random::stream(self.now, "rotations");
-        if self.is_fault_active(Fault::PowerCuts)
-            && Random::stream(self.scenario.seed, "rotations").permille(200)
-            && rng.flip_coin()
-            && let Some(at) = self.hosts[host_id].disk.pick_crash_time(self.now, &mut rng)
-        {
             self.schedule_kill(host_id, at, CrashKind::PowerLoss);
         }
     }

@@ -101,6 +101,14 @@ impl SimulatedDisk {
         self.flip_bit(path, now, offset, bit).ok().map(|()| path.clone())
     }
 
+    /// Returns a segment whose removal isn't durable at `now`. Its file may be reused, so a power
+    /// loss could bring it back with other bytes.
+    pub(crate) fn find_removed_segment_on_device(&self, now: u64) -> Option<PathBuf> {
+        let visible = self.files();
+        let mut durable = self.device_files(now).into_iter().map(|(path, _)| path);
+        durable.find(|path| is_segment(path) && visible.iter().all(|(other, _)| other != path))
+    }
+
     /// Flips a bit in a complete or partly received snapshot.
     pub(crate) fn flip_snapshot_bit(&self, now: u64, rng: &mut Random) -> Option<PathBuf> {
         let mut files = self.device_files(now);

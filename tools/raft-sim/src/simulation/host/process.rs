@@ -361,21 +361,12 @@ impl Simulation {
         let result = (workers.log)(work);
         let finished_at = host.disk.completion_time().max(started_at);
         let elapsed = Duration::from_nanos(finished_at - started_at);
-        let lacked_spare = result.as_ref().is_ok_and(|report| {
-            matches!(
-                report.outcome,
-                LogOutcome::Written { rotation: SegmentRotation::WithoutSpare, .. }
-            )
-        });
         host.process.log_report = Some(WorkerReport::Log(result, elapsed));
         host.process.log_busy_since.get_or_insert(started_at);
         host.disk_busy_until = host.disk_busy_until.max(finished_at);
         self.queue
             .push(finished_at, SimEvent::LogWorkDone { host_id, generation: host.generation });
         self.maybe_tear_write(host_id, bytes, finished_at);
-        if lacked_spare {
-            self.maybe_interrupt_rotation(host_id);
-        }
         if is_reset {
             self.on_log_reset(host_id);
         } else if is_overwrite {
@@ -400,6 +391,12 @@ impl Simulation {
         if matches!(&result, Ok(FileReport::Checked(check)) if check.rewritten.contains(&"hardstate"))
         {
             host.process.hard_state_locked_until = finished_at;
+        }
+        if matches!(result, Ok(FileReport::Compacted { segments: 1.., .. }))
+            && let Some(path) = host.disk.find_removed_segment_on_device(finished_at)
+        {
+            let problem = format!("durability: a power loss could bring back {}", path.display());
+            self.report_if_failed(host_id, Err(problem));
         }
         self.maybe_persist_machine_files(host_id);
         self.maybe_interrupt_log_reset(host_id, &result, (finished_at, reported_at));
