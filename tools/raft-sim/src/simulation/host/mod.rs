@@ -8,6 +8,7 @@ mod jobs;
 pub(super) mod process;
 pub(super) mod sim_io;
 pub(super) mod state_machine_files;
+mod workers;
 
 use std::cell::Cell;
 use std::rc::Rc;

@@ -1,27 +1,23 @@
-//! Starts the simulated node processes, and runs their event loop iterations and background work.
+//! Starts the simulated node processes, and runs their event loop iterations.
 //!
-//! Disk work runs as soon as it is submitted, but its result is reported only at the simulated time
-//! of its completion. A `generation` identifies one process on a host, so that the results for a
-//! dead process are ignored.
+//! A `generation` identifies one process on a host, so that the results for a dead process are
+//! ignored.
 //!
 //! Times are in nanoseconds. For the checks, `self.ledgers` independently records what is durable
 //! on each disk, and `self.observed` holds each process's last observed state. `recorder::mark`
 //! records that the run reached a situation, and `trace.mix` adds a value to the run's hash.
 
 use std::mem;
-use std::time::Duration;
+use std::ops::ControlFlow;
 
 use raft_consensus::Raft;
 use raft_model::Index;
 use raft_ops::config::{IniSettings, TlsMode};
 use raft_server::{
     BootstrapMode, DataDirectory, INCONSISTENT_MACHINE_REASON, NodeSettings, Readiness, Server,
-    WorkerReport, open_on_disk,
+    open_on_disk,
 };
-use raft_storage::{
-    ErrorClass, FileReport, FileWork, LineageWork, LogOutcome, LogWork, RecoveryReport,
-    SegmentRotation,
-};
+use raft_storage::RecoveryReport;
 
 use super::clock::SimClock;
 use super::sim_io::SimIo;
@@ -29,7 +25,6 @@ use super::{HostState, SimHost, StopProgress};
 use crate::simulation::event_queue::SimEvent;
 use crate::simulation::faults::auto_joins::AutoJoinMode;
 use crate::simulation::invariants::CheckError;
-use crate::simulation::invariants::durability_ledger::LogWorkOutcome;
 use crate::simulation::invariants::tap::ObservedEvent;
 use crate::simulation::network::ReadinessEvent;
 use crate::simulation::random::Random;
@@ -232,25 +227,12 @@ impl Simulation {
         if host.paused_until > now {
             return self.schedule_iteration(host_id, now);
         }
-        let Some(server) = host.server.as_mut() else { return };
         if host.process.ready_connections.is_empty() && host.process.reports.is_empty() {
             self.steps += 1;
         }
         let was_paused = mem::take(&mut host.process.is_mid_iteration);
-        if !was_paused {
-            server.start_iteration(host.process.poll_timeout);
-            if host.process.stop == StopProgress::SignalPending {
-                host.process.stop = StopProgress::StartedAt(now);
-                if let Err(exit) = server.start_shutdown() {
-                    return self.on_exit(host_id, &exit);
-                }
-            }
-            if let Some(pause) = self.choose_mid_iteration_pause() {
-                let host = &mut self.hosts[host_id];
-                host.process.is_mid_iteration = true;
-                host.paused_until = host.paused_until.max(now + pause);
-                return self.schedule_iteration(host_id, now);
-            }
+        if !was_paused && self.begin_iteration(host_id).is_break() {
+            return;
         }
         let first_event = self.network.borrow().scheduled_events.len();
         let host = &mut self.hosts[host_id];
@@ -304,209 +286,26 @@ impl Simulation {
         }
     }
 
-    /// Starts the work that the process submitted to its background threads, and schedules the
-    /// completions.
-    fn start_background_work(&mut self, host_id: usize) {
-        let Some(server) = self.hosts[host_id].server.as_mut() else { return };
-        let io = server.io();
-        if io.workers.is_none() {
-            return;
-        }
-        let (log_work, file_work) = (io.log_work.take(), io.file_work.take());
-        let (lineage_work, snapshot_job) = (io.lineage_work.take(), io.snapshot_job.take());
-        if let Some(job) = io.executor_job.take() {
-            self.start_job(host_id, job);
-        }
-        if let Some(job) = snapshot_job {
-            self.start_snapshot_job(host_id, job);
-        }
-        if let Some(work) = log_work {
-            self.start_log_work(host_id, work);
-        }
-        if let Some(work) = file_work {
-            self.start_file_work(host_id, work);
-        }
-        if let Some(work) = lineage_work {
-            self.start_lineage_work(host_id, &work);
-        }
-    }
-
-    fn start_log_work(&mut self, host_id: usize, work: LogWork) {
-        self.report_if_failed(host_id, self.check_feature_levels(host_id, &work));
-        if let LogWork::Write { batches, .. } = &work {
-            let result = self.hosts[host_id].process.retries.check_written(batches);
-            self.report_if_failed(host_id, result);
-        }
-        self.maybe_stall_idle_follower(host_id, &work);
-        let is_reset = matches!(work, LogWork::Reset { .. });
-        let is_overwrite = self.overwrites_entries(host_id, &work);
-        let (started_at, host) = (self.now, &mut self.hosts[host_id]);
-        let workers = host.server.as_mut().and_then(|server| server.io().workers.as_mut());
-        let Some(workers) = workers else { return };
-        self.ledgers[host_id].start_work(&work);
-        let mut bytes = 0;
-        if let LogWork::Write { batches, .. } = &work {
-            bytes = batches.iter().map(|batch| batch.bytes_len()).sum();
-            self.auth_history.record_batches(batches);
-            batches.iter().for_each(|batch| self.history.expiry.record_write(batch, started_at));
-            let will_replay_log = self.custom_machine.is_some()
-                || self.scenario.worker_count() > 0
-                || self.scenario.has_gates()
-                || self.scenario.has_fault(Fault::Guards)
-                || self.scenario.overload.is_some();
-            self.written_batches.extend(batches.iter().filter(|_| will_replay_log).cloned());
-        }
-        host.disk.start_work(started_at);
-        host.disk.wait_until(host.process.hard_state_locked_until);
-        let result = (workers.log)(work);
-        let finished_at = host.disk.completion_time().max(started_at);
-        let elapsed = Duration::from_nanos(finished_at - started_at);
-        host.process.log_report = Some(WorkerReport::Log(result, elapsed));
-        host.process.log_busy_since.get_or_insert(started_at);
-        host.disk_busy_until = host.disk_busy_until.max(finished_at);
-        self.queue
-            .push(finished_at, SimEvent::LogWorkDone { host_id, generation: host.generation });
-        self.maybe_tear_write(host_id, bytes, finished_at);
-        if is_reset {
-            self.on_log_reset(host_id);
-        } else if is_overwrite {
-            self.on_entries_overwritten(host_id, finished_at);
-        }
-    }
-
-    fn start_file_work(&mut self, host_id: usize, work: FileWork) {
-        let delay =
-            self.choose_file_delay(host_id, &work) + self.choose_replay_delay(host_id, &work);
-        self.mark_large_chunk(&work);
-        if matches!(work, FileWork::Compact { .. }) {
-            self.record_log_size(host_id);
-        }
-        let host = &mut self.hosts[host_id];
-        let workers = host.server.as_mut().and_then(|server| server.io().workers.as_mut());
-        let Some(workers) = workers else { return };
-        host.disk.start_work(self.now);
-        let result = (workers.files)(work);
-        let finished_at = host.disk.completion_time().max(self.now);
-        let reported_at = finished_at + delay;
-        if matches!(&result, Ok(FileReport::Checked(check)) if check.rewritten.contains(&"hardstate"))
-        {
-            host.process.hard_state_locked_until = finished_at;
-        }
-        if matches!(result, Ok(FileReport::Compacted { segments: 1.., .. }))
-            && let Some(path) = host.disk.find_removed_segment_on_device(finished_at)
-        {
-            let problem = format!("durability: a power loss could bring back {}", path.display());
-            self.report_if_failed(host_id, Err(problem));
-        }
-        self.maybe_persist_machine_files(host_id);
-        self.maybe_interrupt_log_reset(host_id, &result, (finished_at, reported_at));
-        let host = &mut self.hosts[host_id];
-        host.process.file_report = Some(WorkerReport::File(result));
-        host.disk_busy_until = host.disk_busy_until.max(reported_at);
-        self.queue
-            .push(reported_at, SimEvent::FileWorkDone { host_id, generation: host.generation });
-    }
-
-    fn start_lineage_work(&mut self, host_id: usize, work: &LineageWork) {
-        let host = &mut self.hosts[host_id];
-        let workers = host.server.as_mut().and_then(|server| server.io().workers.as_mut());
-        let Some(workers) = workers else { return };
-        host.disk.start_work(self.now);
-        host.process.lineage_report = Some(WorkerReport::Lineage((workers.lineage)(work)));
-        let finished_at = host.disk.completion_time().max(self.now);
-        host.disk_busy_until = host.disk_busy_until.max(finished_at);
-        self.queue
-            .push(finished_at, SimEvent::LineageWorkDone { host_id, generation: host.generation });
-    }
-
-    pub(crate) fn on_lineage_work_done(&mut self, host_id: usize, generation: u64) {
-        let host = &mut self.hosts[host_id];
-        if host.generation != generation {
-            return;
-        }
-        self.steps += 1;
-        self.trace.mix(self.now);
-        host.process.reports.extend(host.process.lineage_report.take());
-        self.schedule_iteration(host_id, self.now);
-    }
-
-    pub(crate) fn on_log_work_done(&mut self, host_id: usize, generation: u64) {
-        let host = &mut self.hosts[host_id];
-        if host.generation != generation {
-            return;
-        }
-        self.steps += 1;
-        self.trace.mix(self.now);
-        let Some(report) = host.process.log_report.take() else { return };
-        let outcome = match &report {
-            WorkerReport::Log(Ok(_), _) => LogWorkOutcome::Durable,
-            WorkerReport::Log(Err(error), _) if error.class() == ErrorClass::NoSpace => {
-                LogWorkOutcome::NoSpace
+    /// Reads the clock and handles a signal. Breaks if the process then exits or is paused.
+    fn begin_iteration(&mut self, host_id: usize) -> ControlFlow<()> {
+        let (now, host) = (self.now, &mut self.hosts[host_id]);
+        let Some(server) = host.server.as_mut() else { return ControlFlow::Break(()) };
+        server.start_iteration(host.process.poll_timeout);
+        if host.process.stop == StopProgress::SignalPending {
+            host.process.stop = StopProgress::StartedAt(now);
+            if let Err(exit) = server.start_shutdown() {
+                self.on_exit(host_id, &exit);
+                return ControlFlow::Break(());
             }
-            _ => LogWorkOutcome::Unknown,
+        }
+        let Some(pause) = self.choose_mid_iteration_pause() else {
+            return ControlFlow::Continue(());
         };
-        if !matches!(outcome, LogWorkOutcome::NoSpace) {
-            host.process.log_busy_since = None;
-        }
-        self.ledgers[host_id].finish_work(outcome);
-        self.record_misdirected_writes(host_id);
-        if let WorkerReport::Log(Ok(report), _) = &report
-            && let LogOutcome::Written { rotation, .. } = report.outcome
-        {
-            let must_be_synced = |name: &str| name.ends_with(".seg") || name == "hardstate";
-            let unsynced = self.hosts[host_id].disk.find_unsynced_file(must_be_synced);
-            if let Some(path) = unsynced {
-                let path = path.display();
-                self.report_violation_even_if_forked(format!(
-                    "node {}: durability: the write is reported as complete, but {path} isn't \
-                     synced",
-                    host_id + 1
-                ));
-            }
-            match rotation {
-                SegmentRotation::None => {}
-                SegmentRotation::WithSpare => recorder::mark("world", "segment begun"),
-                SegmentRotation::WithoutSpare => {
-                    recorder::mark("world", "segment begun without a spare")
-                }
-            }
-            if rotation != SegmentRotation::None {
-                self.record_segment_reuse(host_id);
-            }
-        }
-        self.hosts[host_id].process.reports.push(report);
-        self.schedule_iteration(host_id, self.now);
-    }
-
-    fn record_segment_reuse(&mut self, host_id: usize) {
         let host = &mut self.hosts[host_id];
-        host.process.has_reused_segment = host.disk.read_reused_segment(self.now).is_some();
-        if host.process.has_reused_segment {
-            recorder::mark("world", "segment reused");
-        }
-    }
-
-    pub(crate) fn on_file_work_done(&mut self, host_id: usize, generation: u64) {
-        let host = &mut self.hosts[host_id];
-        if host.generation != generation {
-            return;
-        }
-        self.steps += 1;
-        self.trace.mix(self.now);
-        let Some(report) = host.process.file_report.take() else { return };
-        match &report {
-            WorkerReport::File(Ok(FileReport::Entries { .. })) => {
-                recorder::mark("world", "a follower is sent entries from disk");
-            }
-            WorkerReport::File(Ok(FileReport::ReceivedLoaded { snapshot, .. }))
-                if snapshot.last.index <= self.observed[host_id].applied.index =>
-            {
-                recorder::mark("world", "a snapshot was overtaken");
-            }
-            _ => {}
-        }
-        host.process.reports.push(report);
-        self.schedule_iteration(host_id, self.now);
+        host.process.is_mid_iteration = true;
+        host.paused_until = host.paused_until.max(now + pause);
+        self.schedule_iteration(host_id, now);
+        ControlFlow::Break(())
     }
 
     /// When a process first becomes a member, checks its recovered state and starts tracking it.
@@ -525,7 +324,11 @@ impl Simulation {
     }
 
     /// Reports a violation for this node if the check failed.
-    fn report_if_failed(&mut self, host_id: usize, check_result: Result<(), CheckError>) {
+    pub(super) fn report_if_failed(
+        &mut self,
+        host_id: usize,
+        check_result: Result<(), CheckError>,
+    ) {
         if let Err(message) = check_result {
             self.report_violation(format!("node {}: {message}", host_id + 1));
         }
